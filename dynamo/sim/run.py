@@ -23,12 +23,18 @@ from dynamo.sim.combined.sizes import using_sizes
 from dynamo.sim.faults import faults, host_disks, hosts, pauses, scenarios
 from dynamo.sim.faults.faults import FAILURES, FaultInjector
 from dynamo.sim.faults.network import LINK_KINDS
-from dynamo.sim.faults.ring_changes import RING_HOSTS_MIN
 from dynamo.sim.node_logs import watching_logs
 from dynamo.sim.oracle.oracle import Oracle
 from dynamo.sim.outcome import Outcome
 from dynamo.sim.world.history import History
-from dynamo.sim.world.plan import Operation, Plan, PlanBuilder, PlannedFault, sort_operations
+from dynamo.sim.world.plan import (
+    Operation,
+    Plan,
+    PlanBuilder,
+    PlannedFault,
+    PlanParameters,
+    sort_operations,
+)
 from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import S3_PORT, World
 
@@ -63,26 +69,6 @@ HOSTS_MAX = 7
 """Limits on initial and total hosts in runs with ring changes."""
 
 
-@attrs.frozen
-class _RunParameters:
-    """The parameters from which a run's faults and operations are generated."""
-
-    seed: int
-    names: tuple[str, ...]
-    clients: int
-    seconds: float
-
-    founders: int
-    """Initial number of members if the ring changes in this run, otherwise 0."""
-
-    links_only: bool
-    """True if the run has only network faults."""
-
-    def make_rng(self, label: str) -> Random:
-        """Return an independent random generator, derived from the seed and `label`."""
-        return Random(f"{self.seed}:{label}")
-
-
 def plan(seed: int, *, size: int = 0, seconds: float = 0.0) -> Plan:
     """Generate the default plan for a seed. A `size` or `seconds` of 0 is chosen randomly."""
     if has_multiprocess_hosts(seed):
@@ -90,11 +76,9 @@ def plan(seed: int, *, size: int = 0, seconds: float = 0.0) -> Plan:
     else:
         run_plan = _plan_for_hosts(seed, size, seconds, HOSTS_MAX)
     run_plan = _with_readers(run_plan)
-    return (
-        erasure_coding.add_erasure_coding(Random(f"{seed}:codes"), run_plan)
-        if has_erasure_coding(seed)
-        else run_plan
-    )
+    if has_erasure_coding(seed):
+        return erasure_coding.add_erasure_coding(Random(f"{seed}:codes"), run_plan)
+    return run_plan
 
 
 def plan_with_erasure_coding(seed: int) -> Plan:
@@ -145,21 +129,19 @@ def _plan_for_hosts(seed: int, size: int, seconds: float, hosts_max: int) -> Pla
         founders = min(size, MEMBERS_MAX)
         size = min(founders + rng.choice((1, 2, 2)), hosts_max)
     names = tuple([f"n{number}" for number in range(1, size + 1)])
-    params = _RunParameters(seed, names, rng.randint(2, 4), seconds, founders, is_hints_only(seed))
-    script = _draw_script(params)
+    params = PlanParameters(seed, names, rng.randint(2, 4), seconds, founders, is_hints_only(seed))
+    scenario = scenarios.choose_scenario(seed, bool(founders))
+    script = (
+        scenarios.draw_scenario(params.make_rng("scenes"), scenario, params) if scenario else None
+    )
     planned_faults = _draw_faults(params, script)
     operations = _draw_operations(params, script, planned_faults)
     if kinds := pauses.choose_pause_kinds(
         params.make_rng("sleepers"), links_only=params.links_only
     ):
+        partitions = draw_settings(seed)["cluster"]["partitions"]
         pause_script = pauses.draw_pauses(
-            params.make_rng("sleeps"),
-            names=names[: founders or None],
-            clients=params.clients,
-            seconds=seconds,
-            partitions=draw_settings(seed)["cluster"]["partitions"],
-            kinds=kinds,
-            first_number=_next_number(operations),
+            params.make_rng("sleeps"), params, partitions, kinds, _next_number(operations)
         )
         planned_faults += tuple(pause_script.faults)
         operations += tuple(pause_script.operations)
@@ -187,61 +169,32 @@ def _next_number(operations: Sequence[Operation]) -> int:
     return max(operation.number for operation in operations) + 1
 
 
-def _draw_script(params: _RunParameters) -> PlanBuilder | None:
-    situation = scenarios.choose_scenario(params.seed, bool(params.founders))
-    if not situation:
-        return None
-    return scenarios.draw_scenario(
-        params.make_rng("scenes"),
-        situation,
-        names=params.names,
-        founders=params.founders,
-        clients=params.clients,
-        seconds=params.seconds,
-        links_only=params.links_only,
-    )
-
-
-def _draw_faults(params: _RunParameters, script: PlanBuilder | None) -> tuple[PlannedFault, ...]:
-    names = params.names
-    seconds = params.seconds
+def _draw_faults(params: PlanParameters, script: PlanBuilder | None) -> tuple[PlannedFault, ...]:
     if script is not None:
         planned_faults = tuple(script.faults)
     else:
         kinds = LINK_KINDS if params.links_only else FAILURES
         planned_faults = faults.draw_faults(
-            params.make_rng("faults"), names=names, seconds=seconds, kinds=kinds
+            params.make_rng("faults"), names=params.names, seconds=params.seconds, kinds=kinds
         )
         if params.founders:
             planned_faults = _add_ring_changes(params, planned_faults)
     planned_faults += faults.draw_bit_flip_partitions(
-        params.make_rng("apart"), planned_faults, names=names
+        params.make_rng("apart"), planned_faults, names=params.names
     )
-    final_rng = params.make_rng("last")
-    return planned_faults + faults.draw_final_fault(
-        final_rng, names=names, seconds=seconds, links_only=params.links_only
-    )
+    return planned_faults + faults.draw_final_fault(params.make_rng("last"), params)
 
 
 def _draw_operations(
-    params: _RunParameters, script: PlanBuilder | None, planned_faults: tuple[PlannedFault, ...]
+    params: PlanParameters, script: PlanBuilder | None, planned_faults: tuple[PlannedFault, ...]
 ) -> tuple[Operation, ...]:
     """Generate the random workload and the operations that target faults, sorted by time."""
-    names = params.names
-    clients = params.clients
-    seconds = params.seconds
+    count = OPERATIONS_BESIDE_RACES if has_conditional_races(params.seed) else OPERATIONS
     operations = workload.draw_workload(
-        params.make_rng("operations"),
-        names=names,
-        clients=clients,
-        seconds=seconds,
-        rate=(OPERATIONS_BESIDE_RACES if has_conditional_races(params.seed) else OPERATIONS)
-        / seconds,
-        members=RING_HOSTS_MIN if params.founders else 0,
+        params.make_rng("operations"), params, count / params.seconds
     )
-    first_number = _next_number(operations)
     operations += workload.draw_fault_timed_operations(
-        params.make_rng("around"), planned_faults, names=names, clients=clients, first=first_number
+        params.make_rng("around"), planned_faults, params, _next_number(operations)
     )
     if script is not None:
         first_number = _next_number(operations)
@@ -251,28 +204,19 @@ def _draw_operations(
         )
     if params.make_rng("reborn").random() < RECREATED_BUCKETS_SHARE:
         rng = params.make_rng("lives")
-        first_number = _next_number(operations)
-        operations += workload.draw_bucket_cycles(
-            rng, names=names, clients=clients, seconds=seconds, first=first_number
-        )
+        operations += workload.draw_bucket_cycles(rng, params, _next_number(operations))
     # Drop operations that would overlap the final checks.
-    return sort_operations(operations, seconds)
+    return sort_operations(operations, params.seconds)
 
 
 def _add_ring_changes(
-    params: _RunParameters, planned_faults: tuple[PlannedFault, ...]
+    params: PlanParameters, planned_faults: tuple[PlannedFault, ...]
 ) -> tuple[PlannedFault, ...]:
     """Generate ring changes, and combine them with all, half or none of the given faults."""
     rng = params.make_rng("changes")
     sampled_faults = tuple([fault for fault in planned_faults if rng.random() < 0.5])
     planned_faults = rng.choice((planned_faults, sampled_faults, sampled_faults, ()))
-    ring_changes = faults.draw_ring_changes(
-        rng,
-        names=params.names,
-        founders=params.founders,
-        seconds=params.seconds,
-        links_only=params.links_only,
-    )
+    ring_changes = faults.draw_ring_changes(rng, params)
     return tuple(sorted((*planned_faults, *ring_changes), key=lambda fault: fault.at))
 
 
@@ -382,18 +326,6 @@ def run(
     finally:
         gc.enable()
     return attrs.evolve(outcome, digest=digest, cpu_s=time.process_time() - start_cpu_s)
-
-
-def run_seed(seed: int) -> Outcome:
-    return run(plan(seed))
-
-
-def run_seed_with_retries(seed: int) -> Outcome:
-    return run(plan_with_retries(seed))
-
-
-def run_erasure_coding_seed(seed: int) -> Outcome:
-    return run(plan_with_erasure_coding(seed))
 
 
 def run_drawn_plan(draw_plan: Callable[[int], Plan], seed: int) -> Outcome:

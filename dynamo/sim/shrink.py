@@ -29,24 +29,17 @@ class BudgetExhausted(Exception):
     """The shrinker's budget of runs or time is exhausted."""
 
 
+@attrs.define(eq=False, repr=False)
 class PlanShrinker:
-    def __init__(
-        self,
-        still_fails: Callable[[Plan], bool],
-        *,
-        runs_max: int,
-        is_expired: Callable[[], bool] = lambda: False,
-        on_progress: Callable[[Plan], object] = lambda plan: None,
-    ) -> None:
-        """`still_fails(plan)` runs a plan. It is called at most `runs_max` times, and not after
-        `is_expired()` is true. `on_progress(plan)` is called with each smaller plan."""
-        self._still_fails = still_fails
-        self._runs_max = runs_max
-        self._is_expired = is_expired
-        self._on_progress = on_progress
-        self.runs = 0
-        self.smallest_plan: Plan | None = None
-        """The smallest failing plan so far."""
+    _still_fails: Callable[[Plan], bool]
+    """Runs a plan. It is called at most `runs_max` times, and not after `is_expired()` is true."""
+    _runs_max: int
+    _is_expired: Callable[[], bool] = lambda: False
+    _on_progress: Callable[[Plan], object] = lambda plan: None
+    """Is called with each smaller plan."""
+    runs: int = attrs.field(default=0, init=False)
+    smallest_plan: Plan | None = attrs.field(default=None, init=False)
+    """The smallest failing plan so far."""
 
     def shrink(self, plan: Plan) -> Plan:
         """Return the smallest failing plan that was found. `plan` itself must fail."""
@@ -80,12 +73,9 @@ class PlanShrinker:
             changes: dict[str, Any] = {field: tuple(events)}
             return attrs.evolve(plan, **changes)
 
-        return map(
-            with_events,
-            failing_subsets(
-                getattr(plan, field), lambda subset: self._try_plan(with_events(subset))
-            ),
-        )
+        events = getattr(plan, field)
+        subsets = failing_subsets(events, lambda subset: self._try_plan(with_events(subset)))
+        return map(with_events, subsets)
 
     def _shorten_durations(self, plan: Plan) -> Iterator[Plan]:
         for number in range(len(plan.faults)):

@@ -9,7 +9,7 @@ import pytest
 from dynamo.kernel.quorum.counting import ReadTally
 from dynamo.sim import run as running
 from dynamo.sim.clients import workload
-from dynamo.sim.world.plan import Plan, rounded_fault
+from dynamo.sim.world.plan import Plan, PlanParameters, rounded_fault
 from tests.support.random_seeds import self_test
 
 SECONDS = 30.0
@@ -24,9 +24,7 @@ def crashes_in_turn(seed: int, size: int = 3) -> Plan:
         if at + seconds < SECONDS:
             faults.append(rounded_fault(at, kind, [name], seconds))
         at += seconds + rng.uniform(0.02, 0.4)
-    operations = workload.draw_workload(
-        rng, names=names, clients=3, seconds=SECONDS, rate=15, members=0
-    )
+    operations = workload.draw_workload(rng, PlanParameters(seed, names, 3, SECONDS), rate=15)
     return Plan(
         seed=seed,
         size=size,

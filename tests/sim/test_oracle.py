@@ -20,7 +20,7 @@ from dynamo.sim.oracle.invariants import INVARIANTS
 from dynamo.sim.oracle.oracle import Oracle
 from dynamo.sim.oracle.pending_hints import PendingHintChecker
 from dynamo.sim.world.history import History
-from dynamo.sim.world.plan import Plan
+from dynamo.sim.world.plan import Plan, PlanParameters
 from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import World
 from tests.support.random_seeds import self_test
@@ -45,7 +45,7 @@ class Run:
         self.world = world = World(seed, 5, settings=QUIET, traced=True)
         self.tally, history = InvariantTally(), History()
         rng = Random(f"{seed}:plan")
-        operations = draw_workload(rng, names=world.names, clients=4, seconds=6, rate=25)
+        operations = draw_workload(rng, PlanParameters(seed, world.names, 4, 6), rate=25)
         plan = Plan(
             seed=seed, size=5, clients=4, seconds=6, operations=operations, faults=()
         )  # fmt: skip

@@ -16,7 +16,7 @@ from dynamo.sim.faults.scenarios import COPIES, ZONE
 from dynamo.sim.oracle.buckets import BucketChangeChecker
 from dynamo.sim.run import plan
 from dynamo.sim.world.history import BucketChange, ObservedRead, Write, WriteOutcome
-from dynamo.sim.world.plan import PlanBuilder
+from dynamo.sim.world.plan import PlanBuilder, PlanParameters
 from tests.sim.test_oracle_operations import Run
 from tests.support.random_seeds import self_test
 
@@ -26,7 +26,8 @@ NAMES = ("n1", "n2", "n3", "n4", "n5")
 
 
 def drawn(seed: int) -> PlanBuilder:
-    return pauses.draw_pauses(Random(seed), names=NAMES, clients=3, seconds=100.0, partitions=64)
+    params = PlanParameters(seed, NAMES, clients=3, seconds=100.0)
+    return pauses.draw_pauses(Random(seed), params, partitions=64, kinds=pauses.KINDS, first=1)
 
 
 def test_pauses_last_from_a_tenth_of_a_second_to_a_minute() -> None:

@@ -13,7 +13,7 @@ from dynamo.sim.faults.ring_changes import RING_KINDS
 from dynamo.sim.outcome import Outcome
 from dynamo.sim.run import plan, run
 from dynamo.sim.shrink import plan_from_json, plan_to_json
-from dynamo.sim.world.plan import Plan, PlannedFault
+from dynamo.sim.world.plan import Plan, PlannedFault, PlanParameters
 from tests.support.sim_probe import Bench
 
 NAMES = ["n1", "n2", "n3", "n4", "n5", "n6"]
@@ -73,7 +73,7 @@ def test_runs_without_ring_changes_skip_these_faults() -> None:
 def test_a_seed_always_draws_the_same_changes_and_every_kind_occurs() -> None:
     def drawn(seed: int, links: bool = False) -> tuple[PlannedFault, ...]:
         rng = Random(seed)
-        return draw_ring_changes(rng, names=NAMES, founders=4, seconds=90.0, links_only=links)
+        return draw_ring_changes(rng, PlanParameters(seed, NAMES, 1, 90.0, 4, links_only=links))
 
     assert drawn(3) == drawn(3)
     kinds = {f.kind for seed in range(60) for f in drawn(seed)}

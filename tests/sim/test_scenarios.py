@@ -13,7 +13,7 @@ from dynamo.sim.faults.faults import KINDS
 from dynamo.sim.faults.ring_changes import RING_KINDS
 from dynamo.sim.faults.scenarios import PARTITIONS, PRIORITY_SHARES, SCENARIOS, choose_scenario
 from dynamo.sim.run import has_ring_changes, is_hints_only, plan
-from dynamo.sim.world.plan import PlanBuilder
+from dynamo.sim.world.plan import PlanBuilder, PlanParameters
 from dynamo.sim.world.world import World
 from tests.support.random_seeds import self_test
 
@@ -24,15 +24,8 @@ NAMES = [f"n{number}" for number in range(1, 8)]
 
 def drawn(what: str, seed: int, *, links: bool = False) -> PlanBuilder:
     founders = 0 if what == "returning" else 5
-    return scenarios.draw_scenario(
-        Random(seed),
-        what,
-        names=NAMES if founders else NAMES[:5],
-        founders=founders,
-        clients=3,
-        seconds=100.0,
-        links_only=links,
-    )
+    params = PlanParameters(seed, NAMES if founders else NAMES[:5], 3, 100.0, founders, links)
+    return scenarios.draw_scenario(Random(seed), what, params)
 
 
 def test_each_scenario_occurs_in_its_share_of_the_seeds() -> None:

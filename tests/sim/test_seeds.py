@@ -7,7 +7,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
 import pytest
@@ -28,7 +28,7 @@ ALL = 70
 
 NEVER = re.compile(r"^(I\d+) exercised=0 |^fault (\w+) injected=0$", re.MULTILINE)
 
-run_seed_once = cache(running.run_seed)
+run_seed_once = cache(partial(running.run_drawn_plan, running.plan))
 
 
 @pytest.mark.parametrize("seed", SAMPLE)
@@ -68,7 +68,7 @@ def test_the_few_seeds_are_of_different_kinds() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [2, 3, 7])
 def test_a_run_with_codes_violates_no_invariant(seed: int) -> None:
-    outcome = running.run_erasure_coding_seed(seed)
+    outcome = running.run(running.plan_with_erasure_coding(seed))
     assert [violation.message for violation in outcome.tally.violations] == []
     assert outcome.tally.exercised["I25"]
 
@@ -76,7 +76,7 @@ def test_a_run_with_codes_violates_no_invariant(seed: int) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("seed", limit_seeds([700441, 700451, *range(1, 7)], in_ci=4))
 def test_a_run_that_is_full_of_retries_violates_no_invariant(seed: int) -> None:
-    outcome = running.run_seed_with_retries(seed)
+    outcome = running.run(running.plan_with_retries(seed))
     assert [violation.message for violation in outcome.tally.violations] == []
     assert all(outcome.tally.exercised[name] for name in ("I19", "I22", "I23", "I24"))
 

@@ -20,16 +20,17 @@ from dynamo.sim.clients.workload import (
 )
 from dynamo.sim.faults.faults import draw_bit_flip_partitions
 from dynamo.sim.run import plan, plan_with_retries
-from dynamo.sim.world.plan import UNTIL_END_S, Operation, PlannedFault
+from dynamo.sim.world.plan import UNTIL_END_S, Operation, PlannedFault, PlanParameters
 from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]
 
 NAMES = ["n1", "n2", "n3", "n4", "n5"]
+PARAMS = PlanParameters(1, NAMES, clients=2, seconds=100.0)
 
 
 def drawn(seed: int = 1, seconds: float = 60.0, rate: float = 50.0) -> tuple[Operation, ...]:
-    return draw_workload(Random(seed), names=NAMES, clients=4, seconds=seconds, rate=rate)
+    return draw_workload(Random(seed), PlanParameters(seed, NAMES, 4, seconds), rate)
 
 
 def test_the_same_seed_draws_the_same_operations() -> None:
@@ -98,9 +99,7 @@ def test_a_record_is_corrupted_while_nodes_that_could_repair_it_are_down() -> No
     assert {*first.targets, *then.targets, "n3"} == {*NAMES}
     assert first.at < then.at < first.at + first.seconds + 0.5 < 31 < then.at + then.seconds
     assert [f.kind for f in flips] == ["record_flip", "record_flip"]
-    made = draw_fault_timed_operations(
-        Random(1), [flip, first, then], names=NAMES, clients=2, first=1
-    )
+    made = draw_fault_timed_operations(Random(1), [flip, first, then], PARAMS, first=1)
     strict = [o for o in made if o.key.startswith("c/apart")]
     assert {o.entry for o in strict if o.kind == "get"} == {*first.targets}
     assert {o.kind for o in strict} == {"create", "get"}
@@ -113,7 +112,7 @@ def test_a_key_written_with_a_wrong_clock_is_then_written_through_other_nodes() 
     Afterwards it is written through nodes with correct clocks.
     """
     jump = PlannedFault(at=30.0, kind="clock_jump", targets=("n3",), seconds=4.0, amount=500.0)
-    made = draw_fault_timed_operations(Random(1), [jump], names=NAMES, clients=2, first=1)
+    made = draw_fault_timed_operations(Random(1), [jump], PARAMS, first=1)
     assert {(o.bucket, o.key) for o in made} == {("latest", "f/h0")}
     assert {o.entry == "n3" for o in made if o.at < 34} == {True}
     assert {o.entry == "n3" for o in made if o.at > 34} == {False}
@@ -128,7 +127,7 @@ def test_a_client_with_an_old_context_writes_soon_after_a_disk_loss(
     All of this goes through one node.
     """
     lost = PlannedFault(at=30.0, kind=kind, targets=("n3",), seconds=seconds)
-    made = draw_fault_timed_operations(Random(1), [lost], names=NAMES, clients=2, first=1)
+    made = draw_fault_timed_operations(Random(1), [lost], PARAMS, first=1)
     keys = sorted({o.key for o in made if o.key.startswith("f/old")})
     assert len(keys) > 1
     for key in keys:
@@ -144,7 +143,7 @@ def test_a_client_with_an_old_context_writes_soon_after_a_disk_loss(
 def test_keys_are_replaced_while_some_nodes_stay_partitioned_to_the_end() -> None:
     """The keys exist before the partition. Later requests only go to the other nodes."""
     last = PlannedFault(at=80.0, kind="partition", targets=("n1", "n2"), seconds=UNTIL_END_S)
-    made = draw_fault_timed_operations(Random(1), [last], names=NAMES, clients=2, first=1)
+    made = draw_fault_timed_operations(Random(1), [last], PARAMS, first=1)
     assert all(o.entry not in last.targets for o in made if o.at > 80)
     later = [o for o in made if o.kind in ("update", "delete")]
     assert later

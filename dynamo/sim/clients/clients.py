@@ -46,14 +46,11 @@ class WorkloadRunner:
         linearizable_buckets = {
             name: bucket for name, bucket in LINEARIZABLE_BUCKETS.items() if name in used_buckets
         }
-        for name, properties in (
-            BUCKETS | {n: b.properties for n, b in linearizable_buckets.items()}
-        ).items():
+        all_buckets = BUCKETS | {n: b.properties for n, b in linearizable_buckets.items()}
+        node = self._world.names[0]
+        for name, properties in all_buckets.items():
             request = requests.put_bucket(name, properties)
-            while (response := self.send_and_wait(self._world.names[0], request)).status not in (
-                200,
-                201,
-            ):
+            while (response := self.send_and_wait(node, request)).status not in (200, 201):
                 if self._world.schedule.now > deadline:
                     raise DynamoError(f"Bucket {name} could not be created: {response}.")
                 self._world.run_for(0.5)

@@ -33,31 +33,25 @@ class TracingObserver(HistoryObserver):
 
     def on_write(self, write: Write) -> None:
         payload = "delete" if write.is_delete else f"{len(write.body)} B"
-        condition = (
-            ""
-            if write.covered_writes is None
-            else f" having seen {_format_ids(write.covered_writes)}"
-        )
+        condition = ""
         if write.precondition is not None:
             condition = f" if it is {write.precondition or 'absent'}"
+        elif write.covered_writes is not None:
+            condition = f" having seen {_format_ids(write.covered_writes)}"
         message = (
             f"{write.id} ({payload}) to {format_file_id(write.file)} at "
-            f"{write.coordinator}{condition}: {write.outcome}"
+            f"{write.coordinator}{condition}: {write.outcome} {write.status or ''}"
         )
-        self._trace_event(
-            f"c{write.client + 1}", f"{message} {write.status or ''}", write.started_at
-        )
+        self._trace_event(f"c{write.client + 1}", message, write.started_at)
         self._next.on_write(write)
         self.trace_violations()
 
     def on_read(self, read: ObservedRead) -> None:
         message = (
             f"reads {format_file_id(read.file)} at {read.coordinator}: "
-            f"{_format_ids(read.visible_writes)}"
+            f"{_format_ids(read.visible_writes)}{' (newest)' if read.newest else ''}"
         )
-        self._trace_event(
-            f"c{read.client + 1}", message + (" (newest)" if read.newest else ""), read.started_at
-        )
+        self._trace_event(f"c{read.client + 1}", message, read.started_at)
         self._next.on_read(read)
         self.trace_violations()
 

@@ -53,7 +53,7 @@ async def read_key(
                 "I11",
                 f"{operation.entry} showed a write twice: {operation_path(operation)} {write_ids}",
             )
-        visible_ids = frozenset(write_id for write_id in write_ids if write_id)
+        visible_ids = frozenset(known_ids)
         for version in versions if with_bodies else ():
             sibling = await client.request_object(operation, b"GET", version=version["id"])
             if sibling.status == 200:  # It may have been replaced since it was listed.
@@ -116,17 +116,14 @@ async def _read_file_form(client: SimulatedClient, operation: Operation) -> None
 
 async def _list_objects(client: SimulatedClient, operation: Operation) -> None:
     started_at = client.now()
-    start_after = ""
     entries: list[tuple[str, str]] = []
     folders: list[str] = []
     delimiter = DELIMITERS[operation.number % len(DELIMITERS)]
     limit = 1000 if operation.number % 2 else 2 if delimiter else PAGE_SIZE
+    options = {**operation.options, "limit": str(limit)}
+    if delimiter:
+        options["delimiter"] = delimiter
     for _ in range(PAGES_MAX):
-        options = {**operation.options, "limit": str(limit)}
-        if delimiter:
-            options["delimiter"] = delimiter
-        if start_after:
-            options["start_after"] = start_after
         response = await client.request(
             operation, requests.get_listing_page(operation.bucket, options)
         )
@@ -135,9 +132,9 @@ async def _list_objects(client: SimulatedClient, operation: Operation) -> None:
         page = msgspec.json.decode(response.body)
         entries += [(entry["key"], entry["etag"]) for entry in page["objects"]]
         folders += page["prefixes"]
-        start_after = page["next"]
-        if not start_after:
+        if not page["next"]:
             break
+        options["start_after"] = page["next"]
     else:
         return
     quorum = operation.quorum_option("r"), operation.options.get("quorum")
@@ -242,10 +239,8 @@ async def _resend_write(client: SimulatedClient, operation: Operation) -> None:
     response = await client.request(operation, requests.with_next_attempt_number(write.request))
     if write.attempt_count > 1 or write.is_delete or response.status not in (200, 409):
         return
-    if (
-        response.status == 200
-        and (version_id := msgspec.json.decode(response.body)["id"]) != write.version
-    ):
+    version_id = msgspec.json.decode(response.body)["id"] if response.status == 200 else None
+    if response.status == 200 and version_id != write.version:
         client.record_violation(
             "I24",
             f"{write.id} of {operation_path(operation)} was {write.version}, then {version_id}",

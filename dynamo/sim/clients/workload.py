@@ -11,13 +11,16 @@ from collections.abc import Sequence
 from random import Random
 from typing import Any
 
+import attrs
+
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.sim.faults.ring_changes import RING_KINDS
+from dynamo.sim.faults.ring_changes import RING_HOSTS_MIN, RING_KINDS
 from dynamo.sim.world.plan import (
     UNTIL_END_S,
     Operation,
     PlanBuilder,
     PlannedFault,
+    PlanParameters,
     sort_operations,
 )
 
@@ -117,20 +120,11 @@ def is_causal_key(key: str) -> bool:
     return key.startswith(CAUSAL_PREFIX)
 
 
-def draw_workload(
-    rng: Random,
-    *,
-    names: Sequence[str],
-    clients: int,
-    seconds: float,
-    rate: float,
-    members: int = 0,
-) -> tuple[Operation, ...]:
-    """Generate about `rate` operations per second for the nodes `names`, sorted by time.
-
-    `members` is the minimum ring size during the run, or 0 for all nodes.
-    """
-    script = _WorkloadPlanBuilder(rng, names, clients, members or len(names))
+def draw_workload(rng: Random, params: PlanParameters, rate: float) -> tuple[Operation, ...]:
+    """Generate about `rate` operations per second, sorted by time."""
+    seconds = params.seconds
+    min_members = RING_HOSTS_MIN if params.founders else len(params.names)
+    script = _WorkloadPlanBuilder(rng, params.names, params.clients, min_members=min_members)
     keys = {bucket: _draw_keys(rng, bucket) for bucket in BUCKET_WEIGHTS}
     for start_s in sorted(rng.uniform(0.0, seconds) for _ in range(int(seconds * rate * 0.9))):
         script.add_random_operation(start_s, keys)
@@ -145,7 +139,7 @@ def draw_workload(
 
 
 def draw_fault_timed_operations(
-    rng: Random, faults: Sequence[PlannedFault], *, names: Sequence[str], clients: int, first: int
+    rng: Random, faults: Sequence[PlannedFault], params: PlanParameters, first: int
 ) -> tuple[Operation, ...]:
     """Generate operations, numbered from `first`, that target each of the `faults`.
 
@@ -157,11 +151,11 @@ def draw_fault_timed_operations(
     - Clock jump or restart: new writes must still supersede stored ones.
     - Ring change: read and write a strict-quorum bucket throughout.
     """
-    script = _FaultTimedPlanBuilder(rng, names, clients, first)
+    script = _FaultTimedPlanBuilder(rng, params.names, params.clients, first)
     for fault in faults:
         node = fault.targets[0]
         end_s = fault.at + fault.seconds
-        other_nodes = [name for name in names if name not in fault.targets]
+        other_nodes = [name for name in params.names if name not in fault.targets]
         if fault.kind in ("wipe", "roll_back"):
             script.add_around_disk_loss(fault, node)
         elif fault.kind == "record_flip":
@@ -187,33 +181,23 @@ def draw_fault_timed_operations(
     return tuple(script.operations)
 
 
-def draw_bucket_cycles(
-    rng: Random, *, names: Sequence[str], clients: int, seconds: float, first: int
-) -> tuple[Operation, ...]:
+def draw_bucket_cycles(rng: Random, params: PlanParameters, first: int) -> tuple[Operation, ...]:
     """Generate cycles of bucket creation, writes and deletion, numbered from `first`.
 
     Objects of a deleted bucket must not appear in its successor.
     """
-    script = PlanBuilder(rng, names, clients, first)
+    script = PlanBuilder(rng, params.names, params.clients, first)
     start_s = rng.uniform(0.0, 4.0)
-    while start_s < seconds:
-        client = script.pick_client()
+    while start_s < params.seconds:
+        fields = {"client": script.pick_client(), "bucket": RECREATED_BUCKET}
         for kind in ("bucket_put", "put", "put", "bucket_delete", "bucket_put", "get", "get"):
             key = "" if kind.startswith("bucket_") else f"f/h{len(script.operations) % 2}"
-            coordinator = rng.choice(names)
+            coordinator = rng.choice(params.names)
             size = rng.randint(*SMALL_SIZES) if kind == "put" else 0
-            script.add(
-                start_s,
-                kind,
-                client=client,
-                entry=coordinator,
-                bucket=RECREATED_BUCKET,
-                key=key,
-                size=size,
-            )
+            script.add(start_s, kind, entry=coordinator, key=key, size=size, **fields)
             start_s += rng.uniform(0.1, 0.4)
         start_s += rng.uniform(2.0, 8.0)
-    return sort_operations(script.operations, seconds)
+    return sort_operations(script.operations, params.seconds)
 
 
 def _ends_before_bit_flip(fault: PlannedFault, other_fault: PlannedFault) -> bool:
@@ -232,19 +216,10 @@ class _FaultTimedPlanBuilder(PlanBuilder):
     def add_write(
         self, start_s: float, coordinator: str, bucket: str, key: str = "f/h0", kind: str = ""
     ) -> None:
-        write_kind = kind or (
-            "create" if is_causal_key(key) else self.rng.choice(("create", "put"))
-        )
+        kind = kind or ("create" if is_causal_key(key) else self.rng.choice(("create", "put")))
         size = self.rng.randint(*SMALL_SIZES)
-        self._add_operation(
-            start_s,
-            write_kind,
-            coordinator,
-            bucket,
-            key,
-            size=size,
-            seen=write_kind in ("delete", "update"),
-        )
+        has_context = kind in ("delete", "update")
+        self._add_operation(start_s, kind, coordinator, bucket, key, size=size, seen=has_context)
 
     def _add_operation(
         self, start_s: float, kind: str, coordinator: str, bucket: str, key: str, **fields: Any
@@ -294,14 +269,8 @@ class _FaultTimedPlanBuilder(PlanBuilder):
         for _ in range(SINGLE_REPLICA_READS):
             bucket = rng.choice(("plain", "strict", "fast", "wide"))
             key = rng.choice(HOT_KEYS)
-            self._add_operation(
-                start_s + rng.uniform(0.0, span_s),
-                "get",
-                coordinator,
-                bucket,
-                key,
-                options={"r": "1"},
-            )
+            due_s = start_s + rng.uniform(0.0, span_s)
+            self._add_operation(due_s, "get", coordinator, bucket, key, options={"r": "1"})
 
     def add_final_writes(self, start_s: float, other_nodes: Sequence[str]) -> None:
         """Create, overwrite and delete keys during a partition that lasts until the end."""
@@ -357,12 +326,11 @@ def _draw_keys(rng: Random, bucket: str) -> list[str]:
     ]
 
 
+@attrs.define(eq=False, repr=False)
 class _WorkloadPlanBuilder(PlanBuilder):
     """Builds the random workload. `min_members` is the minimum ring size."""
 
-    def __init__(self, rng: Random, names: Sequence[str], clients: int, min_members: int) -> None:
-        super().__init__(rng, names, clients)
-        self._min_members = min_members
+    _min_members: int = attrs.field(kw_only=True)
 
     def add_random_operation(self, start_s: float, keys: dict[str, list[str]]) -> None:
         rng = self.rng
@@ -372,11 +340,7 @@ class _WorkloadPlanBuilder(PlanBuilder):
             return
         bucket = rng.choices(list(BUCKET_WEIGHTS), list(BUCKET_WEIGHTS.values()))[0]
         bucket_keys = keys[bucket]
-        key = (
-            rng.choice(bucket_keys[:HOT_KEY_COUNT])
-            if rng.random() < HOT_SHARE
-            else rng.choice(bucket_keys)
-        )
+        key = rng.choice(bucket_keys[:HOT_KEY_COUNT] if rng.random() < HOT_SHARE else bucket_keys)
         has_context = kind in ("put", "delete", "update", "erase") and (
             is_causal_key(key) or rng.random() < 0.4
         )
@@ -389,17 +353,11 @@ class _WorkloadPlanBuilder(PlanBuilder):
     def add_recreate_cycles(self, number: int, seconds: float) -> None:
         """Add operations that create a key, delete it with its context, and create it again."""
         bucket = ("plain", "strict", "fast", "wide")[number % 4]
+        key = f"{CAUSAL_PREFIX}again{number}"
         start_s = self.rng.uniform(0.0, 2.0)
         while start_s < seconds:
-            for kind, has_context in (("create", False), ("delete", True)):
-                self._add_operation(
-                    start_s,
-                    kind,
-                    bucket,
-                    key=f"{CAUSAL_PREFIX}again{number}",
-                    seen=has_context,
-                    size=40,
-                )
+            for kind in ("create", "delete"):
+                self._add_operation(start_s, kind, bucket, key=key, seen=kind == "delete", size=40)
                 start_s += self.rng.uniform(0.05, 3.0)
 
     def add_shared_chunk_objects(self, start_s: float) -> None:
@@ -411,15 +369,9 @@ class _WorkloadPlanBuilder(PlanBuilder):
         bucket = rng.choice(("plain", "strict", "fast", "wide"))
         steps = (("create", 0), ("create", 1), ("spoilt", rng.randrange(2)), ("delete", 0))
         for kind, object_index in steps:
+            key = f"{CAUSAL_PREFIX}twin{object_index}"
             size = rng.randint(*SHARED_CHUNK_SIZES) if kind in SIZED_KINDS else 0
-            self._add_operation(
-                start_s,
-                kind,
-                bucket,
-                key=f"{CAUSAL_PREFIX}twin{object_index}",
-                seen=kind == "delete",
-                size=size,
-            )
+            self._add_operation(start_s, kind, bucket, key=key, seen=kind == "delete", size=size)
             start_s += rng.uniform(1.0, 4.0)
 
     def _add_operation(self, start_s: float, kind: str, bucket: str, **fields: Any) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dynamo.kernel.model.actors import random_epoch
 from dynamo.kernel.storage.directory.decisions import SET_ASIDE_RECORDS
@@ -23,14 +23,11 @@ from dynamo.kernel.storage.salvage.rebuild import DERIVED_TABLES, StoreRebuilder
 from dynamo.kernel.storage.salvage.replacement import RebuildInputs, finish_store
 from dynamo.sim.faults.observer import FaultOracle
 from dynamo.sim.faults.processes import ProcessFaultInjector
-from dynamo.sim.world.disk import DriveSnapshot
+from dynamo.sim.world.disk import DriveSnapshot, SimulatedDrive
 from dynamo.sim.world.memory_engine import MemoryEngine
 from dynamo.sim.world.memory_tables import StoreView
 from dynamo.sim.world.plan import PlannedFault
-
-if TYPE_CHECKING:
-    from dynamo.sim.world.disk import SimulatedDrive
-    from dynamo.sim.world.world import Host, World
+from dynamo.sim.world.world import Host, World
 
 DISK_STATE_KINDS = {
     "disk_full": "A disk is full.",
@@ -133,12 +130,10 @@ class DiskFaultInjector:
         """Flip a bit in data that a running peer can restore. Return "", or the reason for
         skipping."""
         peer_drives = self._other_drives(host)
+        peer_views = [drive.view() for drive in peer_drives]
         if kind == "chunk_flip":
             fallback_chunks = {drive: _fallback_chunks(drive.view()) for drive in peer_drives}
-
-            coded_chunks = _reconstructible_chunks(
-                host.drive.view(), [drive.view() for drive in peer_drives]
-            )
+            coded_chunks = _reconstructible_chunks(host.drive.view(), peer_views)
 
             def is_recoverable(digest: bytes) -> bool:
                 owner_drives = [
@@ -155,9 +150,7 @@ class DiskFaultInjector:
             host.drive.misread_chunks(filter(is_recoverable, sampled_chunks))
             self._world.schedule.callLater(MISREAD_S, host.drive.misread_chunks)
         else:
-            is_replicated = partial(
-                _is_replicated, peer_views=[drive.view() for drive in peer_drives]
-            )
+            is_replicated = partial(_is_replicated, peer_views=peer_views)
             location = host.drive.flip_record_bit(
                 self._rng, is_replicated, self._oracle.has_stale_replica
             )
@@ -297,11 +290,8 @@ def _is_replicated(table: str, row: bytes, value: bytes, peer_views: list[StoreV
     decoded_row = record_rows.decode_stored(table, row, value)
     if decoded_row.is_corrupt:
         return False
-    for view in peer_views:
-        peer_data = view.get("records", row)
-        if (
-            peer_data
-            and record_rows.decode_stored("records", row, peer_data).record == decoded_row.record
-        ):
-            return True
-    return False
+    return any(
+        record_rows.decode_stored("records", row, peer_data).record == decoded_row.record
+        for view in peer_views
+        if (peer_data := view.get("records", row))
+    )

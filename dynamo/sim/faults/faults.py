@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import count
 from random import Random
-from typing import TYPE_CHECKING
 
 import attrs
 
@@ -23,11 +22,9 @@ from dynamo.sim.faults.network import FIREWALLS, LINK_KINDS, LinkFaultInjector
 from dynamo.sim.faults.observer import FaultOracle
 from dynamo.sim.faults.processes import PROCESS_KINDS, ProcessFaultInjector
 from dynamo.sim.faults.ring_changes import JOIN_KINDS, RING_KINDS, RingChangeInjector
-from dynamo.sim.world.plan import UNTIL_END_S, PlannedFault, rounded_fault
-
-if TYPE_CHECKING:
-    from dynamo.sim.world.disk import SimulatedDrive
-    from dynamo.sim.world.world import World
+from dynamo.sim.world.disk import SimulatedDrive
+from dynamo.sim.world.plan import UNTIL_END_S, PlannedFault, PlanParameters, rounded_fault
+from dynamo.sim.world.world import World
 
 FAILURES: dict[str, str] = {**LINK_KINDS, **PROCESS_KINDS, **DISK_KINDS}
 KINDS: dict[str, str] = {**FAILURES, **RING_KINDS, **HOST_DISK_KINDS}
@@ -100,22 +97,21 @@ def draw_faults(
     return tuple(sorted(faults, key=lambda fault: fault.at))
 
 
-def draw_ring_changes(
-    rng: Random, *, names: Sequence[str], founders: int, seconds: float, links_only: bool
-) -> tuple[PlannedFault, ...]:
-    """Generate sequential or overlapping ring changes. `founders` is the initial ring size.
+def draw_ring_changes(rng: Random, params: PlanParameters) -> tuple[PlannedFault, ...]:
+    """Generate sequential or overlapping ring changes.
 
     If `links_only` is set, generate only joins and graceful decommissions.
     """
+    names = params.names
     kinds = ("join", "join", "rejoin", "leave", "leave", "remove", "remove", "replace", "reweigh")
-    victim = rng.choice(names[:founders])
-    spare_nodes = list(names[founders:])
+    victim = rng.choice(names[: params.founders])
+    spare_nodes = list(names[params.founders :])
     rng.shuffle(spare_nodes)
     is_sequential = rng.random() < 0.5
     start_s = rng.uniform(1.0, 15.0)
     faults = []
     for index in range(rng.randint(2, 6)):
-        kind = rng.choice(("join", "leave") if links_only else kinds)
+        kind = rng.choice(("join", "leave") if params.links_only else kinds)
         if not index and rng.random() < 0.5:
             kind = "join"
         if kind in JOIN_KINDS:
@@ -125,14 +121,14 @@ def draw_ring_changes(
         else:
             targets = [victim if kind == "replace" else rng.choice(names)]
         if not is_sequential:
-            start_s = rng.uniform(1.0, seconds * 0.9)
+            start_s = rng.uniform(1.0, params.seconds * 0.9)
         duration_s = rng.uniform(12.0, 40.0) if kind not in JOIN_KINDS else rng.uniform(10.0, 12.0)
         fault = draw_fault(rng, kind, start_s, targets, victim)
         faults.append(attrs.evolve(fault, targets=tuple(targets), seconds=round(duration_s, 3)))
         if rng.random() < 0.6:
-            faults.append(_draw_slowdown(rng, start_s, names, links_only))
+            faults.append(_draw_slowdown(rng, start_s, names, params.links_only))
         start_s += rng.uniform(4.0, 25.0)
-    return tuple(sorted((f for f in faults if f.at < seconds), key=lambda fault: fault.at))
+    return tuple(sorted((f for f in faults if f.at < params.seconds), key=lambda fault: fault.at))
 
 
 def _draw_slowdown(
@@ -141,27 +137,24 @@ def _draw_slowdown(
     """Generate a fault that slows one node, to prolong a ring change."""
     kind = "latency" if links_only else rng.choice(("latency", "disk_slow", "slow", "stream_stall"))
     duration_s = rng.uniform(2.0, 10.0)
-    fault = draw_fault(
-        rng, kind, max(start_s + rng.uniform(-1.0, 1.0), 0.0), names, rng.choice(names)
-    )
+    start_s = max(start_s + rng.uniform(-1.0, 1.0), 0.0)
+    fault = draw_fault(rng, kind, start_s, names, rng.choice(names))
     targets = (rng.choice(names),)
     amount = {"latency": 0.3, "disk_slow": 100.0}.get(kind)
     amount = fault.amount if amount is None else round(amount * rng.uniform(0.3, 2.0), 3)
     return attrs.evolve(fault, targets=targets, seconds=round(duration_s, 3), amount=amount)
 
 
-def draw_final_fault(
-    rng: Random, *, names: Sequence[str], seconds: float, links_only: bool
-) -> tuple[PlannedFault, ...]:
+def draw_final_fault(rng: Random, params: PlanParameters) -> tuple[PlannedFault, ...]:
     """In half of the runs, generate a fault that lasts to the end, leaving hints pending."""
     if rng.random() < 0.5:
         return ()
-    kind = rng.choice(("partition", "isolate") if links_only else FINAL_KINDS)
-    start_s = seconds - rng.uniform(*FINAL_LEAD_S)
+    kind = rng.choice(("partition", "isolate") if params.links_only else FINAL_KINDS)
+    start_s = params.seconds - rng.uniform(*FINAL_LEAD_S)
     # Isolate the largest possible minority, so that some keys have only one reachable owner.
-    count = max(1, (len(names) - 1) // 2) if kind == "partition" else 1
+    count = max(1, (len(params.names) - 1) // 2) if kind == "partition" else 1
     kind = "partition" if kind == "isolate" else kind
-    targets = tuple(rng.sample(list(names), count))
+    targets = rng.sample(params.names, count)
     return (rounded_fault(start_s, kind, targets, UNTIL_END_S),)
 
 
@@ -264,11 +257,8 @@ class FaultInjector:
     def isolated_minority(self) -> tuple[str, ...]:
         """Return the isolated minority if a partition is the only active fault, otherwise ()."""
         active_faults = list(self._active_faults.values())
-        if (
-            len(active_faults) != 1
-            or active_faults[0].kind != "partition"
-            or self._processes.pending_starts
-        ):
+        kinds = [fault.kind for fault in active_faults]
+        if kinds != ["partition"] or self._processes.pending_starts:
             return ()
         members = self._world.present_nodes()
         isolated_nodes = tuple([name for name in active_faults[0].targets if name in members])
@@ -282,20 +272,17 @@ class FaultInjector:
         """
         self._is_healed = True
         names = self._world.present_nodes()
-        partitions = [f.targets for f in self._active_faults.values() if f.kind == "partition"]
-        minorities = [
-            targets if _is_minority(targets, names) else sorted(set(names) - set(targets))
-            for targets in (
-                [name for name in partition if name in names] for partition in partitions
-            )
-        ]
+        returning_nodes: list[str] = []
+        for fault in self._active_faults.values():
+            if fault.kind == "partition":
+                group = [name for name in fault.targets if name in names]
+                is_minority = _is_minority(group, names)
+                returning_nodes += group if is_minority else sorted(set(names) - set(group))
         for fault_id in list(self._active_faults):
             self._end_fault(fault_id)
         for name in names:
             self._processes.start_node(name)
-        self._returning_nodes = list(
-            dict.fromkeys(name for minority in minorities for name in minority)
-        )
+        self._returning_nodes = list(dict.fromkeys(returning_nodes))
         self._stall_returning_disks()
         self._update_fault_free_times()
 
@@ -356,10 +343,7 @@ class FaultInjector:
             return
         trace = self._world.trace
         target_list = ", ".join(fault.targets)
-        if trace.on:
-            trace.add(
-                "fault", f"{fault.kind} {target_list} {fault.amount:g} for {fault.seconds:g} s"
-            )
+        trace.add("fault", f"{fault.kind} {target_list} {fault.amount:g} for {fault.seconds:g} s")
         self._active_faults[fault_id] = fault
         self._update_fault_free_times()
         skip_reason = self._injector_for(fault.kind).begin(fault_id, fault)
@@ -383,15 +367,12 @@ class FaultInjector:
     def _update_fault_free_times(self) -> None:
         """Update the start times of the fault-free and crash-only periods. Disk stalls are
         faults."""
-        if not self.is_fault_free or self._returning_nodes or self._stalled_drives:
+        has_stalls = self._returning_nodes or self._stalled_drives
+        if has_stalls or not self.is_fault_free:
             self._world.calm_since = None
         elif self._world.calm_since is None:
             self._world.calm_since = self._world.schedule.now
-        if (
-            self._returning_nodes
-            or self._stalled_drives
-            or any(f.kind not in CRASH_KINDS for f in self._active_faults.values())
-        ):
+        if has_stalls or any(f.kind not in CRASH_KINDS for f in self._active_faults.values()):
             self._world.only_crashes_since = None
         elif self._world.only_crashes_since is None:
             self._world.only_crashes_since = self._world.schedule.now

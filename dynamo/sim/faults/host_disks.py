@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from random import Random
-from typing import TYPE_CHECKING
 
 import attrs
 from msgspec.structs import replace
@@ -19,9 +18,7 @@ from dynamo.sim.faults.disks import DiskFaultInjector
 from dynamo.sim.faults.observer import FaultOracle
 from dynamo.sim.faults.processes import ProcessFaultInjector
 from dynamo.sim.world.plan import Plan, PlannedFault, rounded_fault
-
-if TYPE_CHECKING:
-    from dynamo.sim.world.world import World
+from dynamo.sim.world.world import World
 
 HOST_DISK_KINDS = {
     "disk_add": "A host gets one more disk. If it had none, its processes become disks.",
@@ -142,17 +139,14 @@ class DiskChangeInjector:
         self, host: str, old_disk: HostDisk, rng: Random, *, is_replaced: bool
     ) -> bool:
         """Mark a disk for removal or replacement. Return False if no other disk can take over."""
-        other_disks = (
-            d for d in self._configured_disks(host) if d.index != old_disk.index and not d.fault
-        )
-        if (
-            self._add_disk(host, rng, old_disk)
-            if is_replaced
-            else any(d.state == "stays" for d in other_disks)
-        ):
+        if is_replaced:
+            can_retire = self._add_disk(host, rng, old_disk)
+        else:
+            other_disks = (d for d in self._configured_disks(host) if d.index != old_disk.index)
+            can_retire = any(d.state == "stays" and not d.fault for d in other_disks)
+        if can_retire:
             self._update_disk(host, old_disk)
-            return True
-        return False
+        return can_retire
 
     def _add_disk(self, host: str, rng: Random, old_disk: HostDisk | None = None) -> bool:
         """Add a disk, in the slot of `old_disk` if given. Return False if none can be added."""
@@ -169,12 +163,8 @@ class DiskChangeInjector:
         if not free_indexes or (is_recounted and not self._configured_disks(host)):
             return False
         free_places = set(range(MEMBERS_MAX)) - {d.place for d in disks if d.state == "stays"}
-        new_disk = HostDisk(
-            free_indexes[0],
-            rng.choice(SIZES),
-            min(free_places) if old_disk is None else old_disk.place,
-        )
-        world.disks[host].entries = (*disks, new_disk)
+        place = min(free_places) if old_disk is None else old_disk.place
+        world.disks[host].entries = (*disks, HostDisk(free_indexes[0], rng.choice(SIZES), place))
         return True
 
     def _configured_disks(self, host: str) -> tuple[HostDisk, ...]:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from random import Random
-from typing import TYPE_CHECKING
 
 import attrs
 
@@ -20,9 +19,7 @@ from dynamo.sim.faults.observer import FaultOracle
 from dynamo.sim.faults.processes import ProcessFaultInjector
 from dynamo.sim.faults.ring_changes import RING_KINDS
 from dynamo.sim.world.plan import Operation, Plan, PlannedFault, rounded_fault
-
-if TYPE_CHECKING:
-    from dynamo.sim.world.world import World
+from dynamo.sim.world.world import World
 
 PROCESS_COUNTS = (1, 1, 2, 2, 2, 3)
 """Choices for a host's process count."""

@@ -6,16 +6,11 @@ faults.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from twisted.internet.error import ConnectionLost
 
 from dynamo.sim.world.network import Link
 from dynamo.sim.world.plan import PlannedFault
-
-if TYPE_CHECKING:
-    from dynamo.sim.world.world import World
-
+from dynamo.sim.world.world import World
 
 LINK_KINDS = {
     "loss": "The fraction `amount` of the datagrams is lost.",
@@ -80,7 +75,7 @@ class LinkFaultInjector:
 
     def _apply_faults(self, link: Link) -> None:
         """Recompute a link's state from its baseline and its active faults."""
-        was_blocked = link.cut or link.stalled or link.firewall
+        was_blocked = link.is_blocked or link.firewall
         link.latency, link.jitter, link.bandwidth = self._baselines[link]
         delivery_rate = 1.0
         link.duplication = 0.0
@@ -104,7 +99,7 @@ class LinkFaultInjector:
         link.stalled = link.holding or "stream_stall" in kinds
         if not link.holding and not link.cut:
             self._world.network.release_packets(link)
-        if was_blocked and not link.cut and not link.stalled:
+        if was_blocked and not link.is_blocked:
             self._world.network.open(link)
 
     # Targets.

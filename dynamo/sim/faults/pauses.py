@@ -8,10 +8,12 @@ The same workload accompanies gray failures: a blocked port or a completely full
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import count
 from random import Random
 from typing import Any
+
+import attrs
 
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.ring.ring import Ring, RingMember
@@ -19,7 +21,7 @@ from dynamo.sim.clients.workload import BUCKETS, CAUSAL_PREFIX, SMALL_SIZES
 from dynamo.sim.faults.faults import log_uniform
 from dynamo.sim.faults.network import FIREWALLS, LINK_KINDS
 from dynamo.sim.faults.scenarios import COPIES, ZONE
-from dynamo.sim.world.plan import PlanBuilder, rounded_fault
+from dynamo.sim.world.plan import PlanBuilder, PlanParameters, rounded_fault
 
 PAUSE_SHARE = 0.3
 """Fraction of runs with pauses."""
@@ -65,18 +67,13 @@ def choose_pause_kinds(rng: Random, *, links_only: bool) -> tuple[str, ...]:
 
 
 def draw_pauses(
-    rng: Random,
-    *,
-    names: Sequence[str],
-    clients: int,
-    seconds: float,
-    partitions: int,
-    kinds: Sequence[str] = KINDS,
-    first_number: int = 1,
+    rng: Random, params: PlanParameters, partitions: int, kinds: Sequence[str], first: int
 ) -> PlanBuilder:
-    """Generate pauses of the members `names`, with concurrent client operations."""
+    """Generate pauses of the initial members, with concurrent client operations."""
+    names = params.names[: params.founders or None]
+    seconds = params.seconds
     ring = Ring([RingMember(name, ZONE) for name in names], partitions, COPIES)
-    script = _PausePlanBuilder(rng, names, clients, first_number, ring)
+    script = _PausePlanBuilder(rng, names, params.clients, first, ring=ring)
     start_s = rng.uniform(LEAD_S, 0.4 * seconds)
     while start_s < seconds - QUIET_TAIL_S:
         duration_s = _draw_duration(rng)
@@ -94,16 +91,13 @@ def _draw_duration(rng: Random) -> float:
     return log_uniform(rng, SHORTEST_S, LONGEST_S)
 
 
+@attrs.define(eq=False, repr=False)
 class _PausePlanBuilder(PlanBuilder):
     """Builds a run's pauses and the client operations around them."""
 
-    def __init__(
-        self, rng: Random, names: Sequence[str], clients: int, first_number: int, ring: Ring
-    ):
-        super().__init__(rng, names, clients, first_number)
-        self._ring = ring
-        self._name_counter = count(1)
-        """Counter for unique key and bucket names."""
+    _ring: Ring = attrs.field(kw_only=True)
+    _name_counter: Iterator[int] = attrs.field(factory=lambda: count(1), init=False)
+    """Counter for unique key and bucket names."""
 
     def add_pause(self, start_s: float, duration_s: float, kinds: Sequence[str]) -> None:
         """Add a pause of a random node, and operations that depend on that node."""

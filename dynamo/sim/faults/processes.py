@@ -7,12 +7,9 @@ with retries, as by a service manager.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from dynamo.sim.world.plan import PlannedFault
-
-if TYPE_CHECKING:
-    from dynamo.sim.world.world import Host, World
+from dynamo.sim.world.world import Host, World
 
 PROCESS_KINDS = {
     "kill": "A process is killed, and started again later.",
@@ -106,11 +103,8 @@ class ProcessFaultInjector:
 
     def _repeat_power_cut(self, fault_id: int, name: str, starts: int) -> None:
         host = self._world.hosts[name]
-        if (
-            self.held_down_by.get(name) == fault_id
-            and host.node is not None
-            and host.start_count == starts
-        ):
+        is_same_process = host.node is not None and host.start_count == starts
+        if is_same_process and self.held_down_by.get(name) == fault_id:
             self._world.cut_power(name)
 
     def end(self, fault_id: int) -> None:
@@ -137,11 +131,8 @@ class ProcessFaultInjector:
 
     def start_node(self, name: str) -> None:
         """Start a node, and try again until it runs. Ignore a node outside the cluster."""
-        if name in self._world.absent:
-            self.pending_starts.pop(name, None)
-            self._on_change()
-            return
-        if self._world.hosts[name].node is None and name not in self.held_down_by:
+        is_down = name not in self._world.absent and self._world.hosts[name].node is None
+        if is_down and name not in self.held_down_by:
             self.pending_starts[name] = None
             if not self._world.start(name):
                 self._world.schedule.callLater(RESTART_S, self.start_node, name)

@@ -8,12 +8,13 @@ continues by itself.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
 
 import attrs
 import msgspec
+from twisted.internet.task import deferLater
 
 from dynamo.kernel.hosts import host_of, hosts_of
+from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
 from dynamo.sim.faults.disks import DiskFaultInjector
@@ -21,10 +22,7 @@ from dynamo.sim.faults.observer import FaultOracle
 from dynamo.sim.faults.processes import RESTART_S, ProcessFaultInjector
 from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.reactor import Reactor
-
-if TYPE_CHECKING:
-    from dynamo.kernel.ring.layout.layout import Layout
-    from dynamo.sim.world.world import Host, World
+from dynamo.sim.world.world import Host, World
 
 RING_KINDS = {
     "join": "A machine outside the cluster starts an empty node.",
@@ -73,27 +71,20 @@ class _RingChangeState:
     """When the planned duration expired."""
 
 
+@attrs.define(eq=False, repr=False)
 class RingChangeInjector:
     """Injects ring changes, and checks that removed nodes serve no requests.
 
     `links_healthy()` returns True if no network fault is active.
     """
 
-    def __init__(
-        self,
-        world: World,
-        processes: ProcessFaultInjector,
-        disks: DiskFaultInjector,
-        oracle: FaultOracle,
-        links_healthy: Callable[[], bool],
-    ) -> None:
-        self._world = world
-        self._processes = processes
-        self._disks = disks
-        self._oracle = oracle
-        self._links_healthy = links_healthy
-        self._changes: dict[int, _RingChangeState] = {}
-        self._http_client: HttpClient | None = None
+    _world: World
+    _processes: ProcessFaultInjector
+    _disks: DiskFaultInjector
+    _oracle: FaultOracle
+    _links_healthy: Callable[[], bool]
+    _changes: dict[int, _RingChangeState] = attrs.field(factory=dict, init=False)
+    _http_client: HttpClient | None = attrs.field(default=None, init=False)
 
     def begin(self, fault_id: int, fault: PlannedFault) -> str:
         """Start a ring change. Return "", or the reason why it was skipped."""
@@ -115,18 +106,17 @@ class RingChangeInjector:
         change.is_expired = True
         change.expired_at = self._world.schedule.now
         name = change.fault.targets[0]
-        kind = change.fault.kind
         host = self._world.hosts[name]
         self._check_no_handoff(change, host)
         if change.returned_at is not None and host.node is not None:
             self._world.kill(name)
-        if (
-            kind == "replace"
-            and self._processes.held_down_by.get(name) == fault_id
-            and host.node is None
-        ):
+        if change.fault.kind == "replace" and self._is_held_down(name, fault_id):
             self._wipe_host(name)
         self._processes.restart_downed_nodes(fault_id)
+
+    def _is_held_down(self, name: str, fault_id: int) -> bool:
+        is_down = self._world.hosts[name].node is None
+        return is_down and self._processes.held_down_by.get(name) == fault_id
 
     # Nodes that join.
 
@@ -155,14 +145,8 @@ class RingChangeInjector:
         )
 
     def _crash_joining_node(self, fault_id: int, name: str) -> None:
-        change = self._changes.get(fault_id)
-        host = self._world.hosts[name]
-        if (
-            change is None
-            or change.is_expired
-            or host.node is None
-            or name in self._processes.held_down_by
-        ):
+        is_down = self._world.hosts[name].node is None or name in self._processes.held_down_by
+        if self._changes[fault_id].is_expired or is_down:
             return
         self._processes.take_down(fault_id, name, "power_cut")
         self._world.schedule.callLater(RESTART_S, self._processes.restart_downed_nodes, fault_id)
@@ -193,9 +177,9 @@ class RingChangeInjector:
             return "too few members would stay"
         if fault.kind == "remove" and not self._is_majority_up(layout, name):
             return "too few members are up"
-        if fault.kind in ("remove", "replace") and not self._disks.claim_data_loss_victim(name):
-            return "another disk has not recovered yet"
         if fault.kind in ("remove", "replace"):
+            if not self._disks.claim_data_loss_victim(name):
+                return "another disk has not recovered yet"
             for member in members:
                 self._processes.take_down(fault_id, member, "kill")
         elif fault.kind in ("reweigh", "recount"):
@@ -234,9 +218,9 @@ class RingChangeInjector:
         kind = change.fault.kind
         name = change.fault.targets[0]
         if kind == "leave":
-            self._drive_decommission(change, name)
+            self._world.schedule.spawn(self._drive_decommission(change, name))
         elif kind == "remove":
-            self._drive_removal(fault_id, change, name)
+            self._world.schedule.spawn(self._drive_removal(fault_id, change, name))
         elif kind == "replace":
             self._drive_replacement(fault_id, name)
 
@@ -245,47 +229,25 @@ class RingChangeInjector:
             self._wipe_host(name)
             self._processes.restart_downed_nodes(fault_id)
 
-    def _drive_decommission(self, change: _RingChangeState, name: str) -> None:
-        def on_response(response: Response) -> None:
-            change.is_requesting = False
-            if response.status in ACCEPTED_STATUSES and not change.is_accepted:
-                change.is_accepted = True
-                if change.fault.amount < 0.3:
-                    delay_s = change.fault.amount * 10.0
-                    self._world.schedule.callLater(delay_s, self._cancel_decommission, change, name)
+    async def _drive_decommission(self, change: _RingChangeState, name: str) -> None:
+        if change.is_accepted or change.is_requesting or name in self._world.absent:
+            return
+        members = self._world.present_processes(name)
+        coordinator = members[change.layout_version % len(members)]
+        await self._request_change(change, coordinator, b"/v1/cluster/leave", {"force": True})
+        if change.is_accepted and change.fault.amount < 0.3:
+            await deferLater(self._world.schedule, change.fault.amount * 10.0)  # type: ignore[arg-type]
+            change.is_cancelled = await self._post(name, b"/v1/cluster/leave", {"cancel": True})
 
-        if not change.is_accepted and not change.is_requesting and name not in self._world.absent:
-            change.is_requesting = True
-            members = self._world.present_processes(name)
-            coordinator = members[change.layout_version % len(members)]
-            self._post_command(coordinator, b"/v1/cluster/leave", {"force": True}, on_response)
-
-    def _cancel_decommission(self, change: _RingChangeState, name: str) -> None:
-        def on_response(response: Response) -> None:
-            if response.status in ACCEPTED_STATUSES:
-                change.is_cancelled = True
-
-        self._post_command(name, b"/v1/cluster/leave", {"cancel": True}, on_response)
-
-    def _drive_removal(self, fault_id: int, change: _RingChangeState, name: str) -> None:
-        def on_response(response: Response) -> None:
-            change.is_requesting = False
-            change.is_accepted = change.is_accepted or response.status in ACCEPTED_STATUSES
-
+    async def _drive_removal(self, fault_id: int, change: _RingChangeState, name: str) -> None:
         if name in self._world.absent:
-            self._restart_removed_node(fault_id, change, name)
+            await self._restart_removed_node(fault_id, change, name)
         elif not change.is_accepted and not change.is_requesting and self._is_seen_dead(name):
             peers = [n for n in self._world.running() if host_of(n) != name]
-            coordinators = [n for n in peers if n in self._world.members]
-            if coordinators:
-                change.is_requesting = True
+            if coordinators := [n for n in peers if n in self._world.members]:
+                coordinator = coordinators[fault_id % len(coordinators)]
                 body = {"name": name, "force": True, "accept_loss": True}
-                self._post_command(
-                    coordinators[fault_id % len(coordinators)],
-                    b"/v1/cluster/remove",
-                    body,
-                    on_response,
-                )
+                await self._request_change(change, coordinator, b"/v1/cluster/remove", body)
 
     def _is_seen_dead(self, name: str) -> bool:
         """Return True if every other running node counts all processes of a host as dead."""
@@ -304,7 +266,9 @@ class RingChangeInjector:
 
     # Checks of a removed node that comes back with its old disk.
 
-    def _restart_removed_node(self, fault_id: int, change: _RingChangeState, name: str) -> None:
+    async def _restart_removed_node(
+        self, fault_id: int, change: _RingChangeState, name: str
+    ) -> None:
         """Start a removed node with its old disk, and check that it does not serve."""
         if change.fault.amount >= 0.6:
             return
@@ -313,7 +277,7 @@ class RingChangeInjector:
         now = world.schedule.now
         self._check_no_handoff(change, host)
         if change.returned_at is None:
-            if self._processes.held_down_by.get(name) == fault_id and host.node is None:
+            if self._is_held_down(name, fault_id):
                 change.returned_at = now
                 change.hints = _hint_keys(host)
                 world.start(name)
@@ -323,7 +287,7 @@ class RingChangeInjector:
         elif host.node is None:
             self._check_refuses_start(host)
         elif not change.is_requesting:
-            self._check_refuses_requests(change, host)
+            await self._check_refuses_requests(change, host)
 
     def _check_refuses_start(self, host: Host) -> None:
         if not host.drive.is_open and self._world.start(host.name):
@@ -332,24 +296,19 @@ class RingChangeInjector:
             )
             self._world.kill(host.name)
 
-    def _check_refuses_requests(self, change: _RingChangeState, host: Host) -> None:
+    async def _check_refuses_requests(self, change: _RingChangeState, host: Host) -> None:
         starts = host.start_count
         were_links_healthy = self._links_healthy()
-
-        def on_response(response: Response) -> None:
-            change.is_requesting = False
-            is_undisturbed = (
-                were_links_healthy and self._links_healthy() and host.start_count == starts
-            )
-            if is_undisturbed and response.status and response.status < 500:
-                self._oracle.report_removed_serving(
-                    f"{host.name} was removed, came back with its old disk, and answers "
-                    f"{response.status} to a listing"
-                )
-
         change.is_requesting = True
         request = requests.get_listing_page("fast", {"limit": "1", "r": "1"})
-        self._send(host.name, request, on_response)
+        response = await self._send(host.name, request)
+        change.is_requesting = False
+        is_undisturbed = were_links_healthy and self._links_healthy() and host.start_count == starts
+        if is_undisturbed and response.status and response.status < 500:
+            self._oracle.report_removed_serving(
+                f"{host.name} was removed, came back with its old disk, and answers "
+                f"{response.status} to a listing"
+            )
 
     def _check_no_handoff(self, change: _RingChangeState, host: Host) -> None:
         """Report a removed node that delivers its old hints, which could resurrect deleted
@@ -364,25 +323,28 @@ class RingChangeInjector:
 
     # Operator requests.
 
-    def _post_command(
-        self, name: str, path: bytes, body: dict[str, Any], callback: Callable[[Response], None]
+    async def _request_change(
+        self, change: _RingChangeState, name: str, path: bytes, body: object
     ) -> None:
-        def on_response(response: Response) -> None:
-            error_body = b"" if response.status in ACCEPTED_STATUSES else response.body
-            detail = error_body.decode("utf-8", "replace")[:200]
-            summary = f"{response.failed or response.status} {detail}"
-            self._world.trace.add("operator", f"{path.decode()} {body} at {name}: {summary}")
-            callback(response)
+        change.is_requesting = True
+        change.is_accepted = await self._post(name, path, body)
+        change.is_requesting = False
 
-        self._send(name, request_bytes(b"POST", path, [], msgspec.json.encode(body)), on_response)
+    async def _post(self, name: str, path: bytes, body: object) -> bool:
+        """Send a command, and return True if it was accepted."""
+        request = request_bytes(b"POST", path, [], msgspec.json.encode(body))
+        response = await self._send(name, request)
+        is_accepted = response.status in ACCEPTED_STATUSES
+        detail = "" if is_accepted else response.body.decode("utf-8", "replace")[:200]
+        summary = f"{response.failed or response.status} {detail}"
+        self._world.trace.add("operator", f"{path.decode()} {body} at {name}: {summary}")
+        return is_accepted
 
-    def _send(self, name: str, request: bytes, callback: Callable[[Response], None]) -> None:
+    async def _send(self, name: str, request: bytes) -> Response:
         if self._http_client is None:
             self._http_client = HttpClient(Reactor(self._world.client_machine("operator", 200)))
-        deferred = self._http_client.send(
-            self._world.address(name), request, timeout_s=REQUEST_TIMEOUT_S
-        )
-        self._world.schedule.spawn(deferred.addCallback(callback))
+        address = self._world.address(name)
+        return await self._http_client.send(address, request, timeout_s=REQUEST_TIMEOUT_S)
 
 
 def _hint_keys(host: Host) -> tuple[bytes, ...]:

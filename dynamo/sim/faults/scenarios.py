@@ -6,7 +6,6 @@ therefore repeat a scenario, with random variations, instead of using independen
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Sequence
 from random import Random
 from typing import Any
@@ -14,7 +13,7 @@ from typing import Any
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.sim.clients.workload import CAUSAL_PREFIX, SMALL_SIZES
 from dynamo.sim.faults.ring_changes import RING_HOSTS_MIN
-from dynamo.sim.world.plan import PlanBuilder, rounded_fault
+from dynamo.sim.world.plan import PlanBuilder, PlanParameters, rounded_fault
 
 RETURNING_SHARE = 0.25
 """Probability that a run without ring changes uses the scenario `SCENARIOS["returning"]`."""
@@ -56,56 +55,30 @@ def choose_scenario(seed: int, has_ring_changes: bool) -> str:
     if not has_ring_changes:
         return "returning" if rng.random() < RETURNING_SHARE else ""
     # A separate generator keeps the other seeds' scenarios stable if these probabilities change.
-    shares = PRIORITY_SHARES
-    scenario_rng = Random(f"{seed}:chosen scenes")
-    priority_scenario = scenario_rng.choices(
-        ("", *shares), (1.0 - sum(shares.values()), *shares.values())
-    )[0]
-    return (
-        priority_scenario
-        or rng.choices(("", *SHARES), (1.0 - sum(SHARES.values()), *SHARES.values()))[0]
-    )
+    return _choose(Random(f"{seed}:chosen scenes"), PRIORITY_SHARES) or _choose(rng, SHARES)
 
 
-def draw_scenario(
-    rng: Random,
-    scenario: str,
-    *,
-    names: Sequence[str],
-    founders: int,
-    clients: int,
-    seconds: float,
-    links_only: bool,
-) -> PlanBuilder:
-    """Generate `scenario`, a key of `SCENARIOS`, with operations numbered from 0.
+def _choose(rng: Random, shares: dict[str, float]) -> str:
+    return rng.choices(("", *shares), (1.0 - sum(shares.values()), *shares.values()))[0]
 
-    `founders` is the initial ring size, or 0 for all nodes. If `links_only`, no node is killed.
-    """
-    script = _ScenarioPlanBuilder(
-        rng, list(names), founders or len(names), clients, seconds, links_only
-    )
+
+def draw_scenario(rng: Random, scenario: str, params: PlanParameters) -> PlanBuilder:
+    """Generate `scenario`, a key of `SCENARIOS`, with operations numbered from 0."""
+    script = _ScenarioPlanBuilder(rng, params)
     getattr(script, scenario)()
-    script.faults = sorted((f for f in script.faults if f.at < seconds), key=lambda fault: fault.at)
+    script.faults = sorted((f for f in script.faults if f.at < params.seconds), key=lambda f: f.at)
     return script
 
 
 class _ScenarioPlanBuilder(PlanBuilder):
     """A plan builder with one method per scenario."""
 
-    def __init__(
-        self,
-        rng: Random,
-        names: list[str],
-        founders: int,
-        clients: int,
-        seconds: float,
-        links_only: bool,
-    ) -> None:
-        super().__init__(rng, names, clients, first=0)
-        self._members = names[:founders]
-        self._spare_nodes = names[founders:]
-        self._seconds = seconds
-        self._links_only = links_only
+    def __init__(self, rng: Random, params: PlanParameters) -> None:
+        super().__init__(rng, params.names, params.clients, first=0)
+        self._members = list(params.names[: params.founders or None])
+        self._spare_nodes = list(params.names[len(self._members) :])
+        self._seconds = params.seconds
+        self._links_only = params.links_only
         self._round = 0
 
     # The scenarios, which `SCENARIOS` explains.
@@ -142,11 +115,8 @@ class _ScenarioPlanBuilder(PlanBuilder):
             self._add_fault(start_s, "latency", (victim,), 8.0, 0.15 * 5.0 ** rng.random())
             self._add_writes(start_s + 0.3, 6.0, 24, [victim])
             self._add_writes(start_s + 0.3, 6.0, 8, self._members)
-            self._add_ring_change(
-                start_s + 1.0,
-                [n for n in self._members if n != victim],
-                self._possible_changes("remove"),
-            )
+            other_nodes = [name for name in self._members if name != victim]
+            self._add_ring_change(start_s + 1.0, other_nodes, self._possible_changes("remove"))
             start_s += rng.uniform(20.0, 26.0)
             self._round += 1
 
@@ -166,12 +136,9 @@ class _ScenarioPlanBuilder(PlanBuilder):
                 latency_s = 0.03 * 10.0 ** rng.random()
                 self._add_fault(start_s, "latency", tuple(self.names), 12.0, latency_s)
                 gap_s = 6.0 * latency_s
-            for side, min_gap_s in zip(sides, (0.0, gap_s / 3), strict=True):
-                change_s = (
-                    start_s
-                    + 0.5
-                    + max(min_gap_s, rng.uniform(0.0, 1.0) * gap_s * (min_gap_s > 0.0))
-                )
+            for side, is_second in zip(sides, (False, True), strict=True):
+                delay_s = max(gap_s / 3, rng.uniform(0.0, 1.0) * gap_s)
+                change_s = start_s + 0.5 + (delay_s if is_second else 0.0)
                 self._add_ring_change(change_s, side, self._possible_changes("remove"), 1)
             self._add_writes(start_s, 10.0, 10, self._members)
             start_s += rng.uniform(22.0, 28.0)
@@ -221,10 +188,8 @@ class _ScenarioPlanBuilder(PlanBuilder):
         pairs: list[tuple[str, ...]] = []
         for leaver in self._members:
             new_owners = self._primary_owners([name for name in self._members if name != leaver])
-            changes = [
-                pair for pair in zip(old_owners, new_owners, strict=True) if pair[0] != pair[1]
-            ]
-            affected_nodes = {leaver, *itertools.chain.from_iterable(changes)}
+            changes = [{a, b} for a, b in zip(old_owners, new_owners, strict=True) if a != b]
+            affected_nodes = {leaver}.union(*changes)
             pairs += [(leaver, name) for name in self._members if name not in affected_nodes]
         return pairs
 
@@ -316,12 +281,7 @@ class _ScenarioPlanBuilder(PlanBuilder):
         return [name]
 
     def _add_fault(
-        self,
-        start_s: float,
-        kind: str,
-        targets: tuple[str, ...],
-        seconds: float,
-        amount: float = 0.0,
+        self, start_s: float, kind: str, targets: Sequence[str], seconds: float, amount: float = 0.0
     ) -> None:
         self.faults.append(rounded_fault(max(start_s, 0.0), kind, targets, seconds, amount))
 

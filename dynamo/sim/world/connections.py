@@ -14,24 +14,24 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from dynamo.bounds import backoff
-from dynamo.sim.world.network import Machine, Network, SocketOwner
+from dynamo.sim.world.network import Link, SocketOwner
 from dynamo.sim.world.tcp import TcpEndpoint
 from dynamo.sim.world.tcp_pipe import RESET
 
 
 @implementer(IConnector)
+@attrs.define(eq=False, repr=False)
 class Connector:
     """An outgoing connection attempt, and the connection once established."""
 
-    def __init__(self, reactor: SocketOwner, host: str, port: int, factory: Any, timeout: float):
-        self.reactor = reactor
-        self._host = host
-        self._port = port
-        self._factory = factory
-        self._timeout_s = timeout
-        self._transport: Any = None
-        self._timer: IDelayedCall | None = None
-        """The connect timeout; None when no attempt is in progress."""
+    reactor: SocketOwner
+    _host: str
+    _port: int
+    _factory: Any
+    _timeout_s: float
+    _transport: Any = None
+    _timer: IDelayedCall | None = None
+    """The connect timeout; None when no attempt is in progress."""
 
     def getDestination(self) -> IPv4Address:
         return IPv4Address("TCP", self._host, self._port)
@@ -81,8 +81,7 @@ class Connector:
         local_address = IPv4Address("TCP", machine.ip, machine.ephemeral_port())
         endpoint = TcpEndpoint(reactor, local_address, self.getDestination())
         endpoint.connector = self
-        network = machine.network
-        _Handshake(network, endpoint, network.machines[self._host], self._port).send_syn()
+        _Handshake(endpoint).send_syn()
         return endpoint
 
 
@@ -105,42 +104,33 @@ SYN_RETRY_DELAYS_S = tuple(backoff(retries, 1.0) for retries in range(6))
 class _Handshake:
     """A TCP handshake: SYN, then SYN-ACK or RST, with retransmission over blocked links."""
 
-    def __init__(
-        self, network: Network, client: TcpEndpoint, server_machine: Machine, port: int
-    ) -> None:
-        self._network = network
+    def __init__(self, client: TcpEndpoint) -> None:
+        self._network = client.network
         self._client = client
-        self._server_machine = server_machine
-        self._port = port
         self._retry_delays = iter(SYN_RETRY_DELAYS_S)
 
     def send_syn(self) -> None:
         """Send the SYN, unless the client has given up or is dead."""
-        if self._client.connector is None or self._client.reactor.dead:
-            return
-        path = self._network.path(self._client.machine.ip, self._server_machine.ip)
-        self._network.call_later(self._network.delay(path), self._receive_syn)
+        if self._client.connector is not None and not self._client.reactor.dead:
+            self._network.call_later(self._network.delay(self._path()), self._receive_syn)
 
-    def _is_reachable(self, source: Machine, destination: Machine) -> bool:
-        path = self._network.path(source.ip, destination.ip)
-        return not path.cut and not path.stalled
+    def _path(self) -> Link:
+        return self._network.path(self._client.machine.ip, self._client.peer_machine.ip)
+
+    def _return_path(self) -> Link:
+        return self._network.path(self._client.peer_machine.ip, self._client.machine.ip)
 
     def _receive_syn(self) -> None:
         client = self._client
-        server_machine = self._server_machine
-        if self._buffer_if_holding(client.machine, server_machine, self._receive_syn):
+        path = self._path()
+        if self._buffer_if_holding(path, self._receive_syn):
             return
-        firewall = self._network.path(client.machine.ip, server_machine.ip).firewall
-        if (
-            not self._is_reachable(client.machine, server_machine)
-            or not server_machine.up
-            or firewall == "drop"
-        ):
+        if path.is_blocked or not client.peer_machine.up or path.firewall == "drop":
             self._retransmit(self.send_syn)
             return
-        return_path = self._network.path(server_machine.ip, client.machine.ip)
-        port = server_machine.tcp.get(self._port)
-        if port is None or firewall:
+        return_path = self._return_path()
+        port = client.peer_machine.tcp.get(client.getPeer().port)
+        if port is None or path.firewall:
             self._network.call_later(self._network.delay(return_path), self._receive_reset)
             return
         if port.is_full:
@@ -152,31 +142,28 @@ class _Handshake:
         port.enqueue(server)
         self._network.call_later(self._network.delay(return_path), self._receive_syn_ack)
 
-    def _buffer_if_holding(
-        self, source: Machine, destination: Machine, deliver: Callable[[], None]
-    ) -> bool:
+    def _buffer_if_holding(self, path: Link, deliver: Callable[[], None]) -> bool:
         """If the link is buffering packets, queue `deliver` on it and return True."""
-        path = self._network.path(source.ip, destination.ip)
         if path.holding and not path.cut:
             self._network.buffer_packet(path, deliver)
             return True
         return False
 
     def _receive_reset(self) -> None:
-        if self._buffer_if_holding(self._server_machine, self._client.machine, self._receive_reset):
+        path = self._return_path()
+        if self._buffer_if_holding(path, self._receive_reset):
             return
-        if self._is_reachable(self._server_machine, self._client.machine):
+        if path.is_blocked:
+            self._retransmit(self.send_syn)
+        else:
             error = ConnectionRefusedError("Connection refused")
             self._client.reactor.call_soon(self._client.failIfNotConnected, error)
-        else:
-            self._retransmit(self.send_syn)
 
     def _receive_syn_ack(self) -> None:
-        if self._buffer_if_holding(
-            self._server_machine, self._client.machine, self._receive_syn_ack
-        ):
+        path = self._return_path()
+        if self._buffer_if_holding(path, self._receive_syn_ack):
             return
-        if self._is_reachable(self._server_machine, self._client.machine):
+        if not path.is_blocked:
             self._client.reactor.call_soon(self._finish_connecting)
         elif not self._retransmit(self._receive_syn_ack):
             # The SYN-ACK retries are exhausted, so the server drops the connection.

@@ -68,14 +68,14 @@ class DiskLatencyModel:
         return WAKE_S * self.rng.random()
 
 
+@attrs.define(eq=False, repr=False)
 class DiskThreadScheduler:
     """The simulated threads of one node process, until it ends or dies."""
 
-    def __init__(self, latency: DiskLatencyModel, dead_references: list[Any]) -> None:
-        self.latency = latency
-        self.dead = False
-        self._dead_references = dead_references
-        self._stalled_steps: list[Callable[[], None]] = []
+    latency: DiskLatencyModel
+    _dead_references: list[Any]
+    dead: bool = False
+    _stalled_steps: list[Callable[[], None]] = attrs.field(factory=list, init=False)
 
     def call_later(self, delay: float, step: Callable[[], None]) -> None:
         """Run a step after `delay` seconds, or later if the disk is slow."""

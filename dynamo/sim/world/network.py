@@ -72,6 +72,10 @@ class Link:
     blocked_pipes: dict[Any, None] = attrs.field(factory=dict)
     """TCP streams (`tcp_pipe.Pipe`) blocked on this link, in order."""
 
+    @property
+    def is_blocked(self) -> bool:
+        return self.cut or self.stalled
+
 
 class Machine:
     """A machine with an IP address, on which one process can run."""
@@ -233,7 +237,7 @@ class Network:
         """Power a machine on, and deliver pending TCP data over its unblocked links."""
         machine.up = True
         for (_, destination_ip), path in self._paths.items():
-            if destination_ip == machine.ip and not path.cut and not path.stalled:
+            if destination_ip == machine.ip and not path.is_blocked:
                 self.open(path)
 
     def delay(self, path: Link) -> float:
@@ -244,8 +248,6 @@ class Network:
         """Return the local endpoints of all connections between `local` and `remote`."""
         return [endpoint for endpoint in local.endpoints if endpoint.peer_machine is remote]
 
-    def call_later(
-        self, seconds: float, func: Callable[..., Any], *arguments: Any
-    ) -> ScheduledCall:
+    def call_later(self, seconds: float, func: Callable[..., Any], *arguments: Any) -> None:
         """Schedule a network event, which is unaffected by paused or dead machines."""
-        return self.schedule.call(seconds, None, func, arguments)
+        self.schedule.call(seconds, None, func, arguments)

@@ -183,20 +183,38 @@ class Plan:
     """The constants that a combined run replaces (`dynamo.sim.combined.sizes`)."""
 
 
+@attrs.frozen
+class PlanParameters:
+    """The parameters from which a run's faults and operations are generated."""
+
+    seed: int
+    names: Sequence[str]
+    clients: int
+    seconds: float
+    founders: int = 0
+    """Initial number of members if the ring changes in this run, otherwise 0."""
+    links_only: bool = False
+    """True if the run has only network faults."""
+
+    def make_rng(self, label: str) -> Random:
+        """Return an independent random generator, derived from the seed and `label`."""
+        return Random(f"{self.seed}:{label}")
+
+
+@attrs.define(eq=False, repr=False)
 class PlanBuilder:
     """A builder for part of a plan. Its operations are numbered from `first`."""
 
-    def __init__(self, rng: Random, names: Sequence[str], clients: int, first: int = 1) -> None:
-        self.rng = rng
-        self.names = names
-        self.clients = clients
-        self._first_number = first
-        self.operations: list[Operation] = []
-        self.faults: list[PlannedFault] = []
+    rng: Random
+    names: Sequence[str]
+    clients: int
+    first: int = 1
+    operations: list[Operation] = attrs.field(factory=list, init=False)
+    faults: list[PlannedFault] = attrs.field(factory=list, init=False)
 
     def add(self, at: float, kind: str, **fields: Any) -> int:
         """Add an operation, and return its number."""
-        number = self._first_number + len(self.operations)
+        number = self.first + len(self.operations)
         self.operations.append(Operation(number=number, at=max(at, 0.0), kind=kind, **fields))
         return number
 

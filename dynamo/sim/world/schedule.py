@@ -11,6 +11,7 @@ from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import Any, TypeVar
 
+import attrs
 from twisted.internet.defer import Deferred, ensureDeferred
 from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 from twisted.internet.interfaces import IDelayedCall
@@ -30,42 +31,22 @@ T = TypeVar("T")
 
 
 @implementer(IDelayedCall)
+@attrs.define(eq=False, repr=False)
 class ScheduledCall:
     """A scheduled call, which can be cancelled or moved to another time."""
 
-    __slots__ = (
-        "_cancelled",
-        "_schedule",
-        "_time",
-        "arguments",
-        "due",
-        "func",
-        "is_timer",
-        "keywords",
-        "owner",
-    )
-
-    def __init__(
-        self,
-        schedule: VirtualTimeScheduler,
-        time: float,
-        owner: Any,
-        func: Callable[..., Any],
-        arguments: tuple[Any, ...],
-        keywords: dict[str, Any],
-    ) -> None:
-        self._schedule = schedule
-        self._time = time
-        self._cancelled = False
-        self.due = True
-        """True if the call still has to run."""
-        self.is_timer = True
-        """True for a timer, False for a socket event."""
-        self.owner = owner
-        """The process whose `perform` method runs the call; None for the simulator's own calls."""
-        self.func = func
-        self.arguments = arguments
-        self.keywords = keywords
+    _schedule: VirtualTimeScheduler
+    _time: float
+    owner: Any
+    """The process whose `perform` method runs the call; None for the simulator's own calls."""
+    func: Callable[..., Any]
+    arguments: tuple[Any, ...]
+    keywords: dict[str, Any]
+    _cancelled: bool = False
+    due: bool = True
+    """True if the call still has to run."""
+    is_timer: bool = True
+    """True for a timer, False for a socket event."""
 
     def getTime(self) -> float:
         return self._time

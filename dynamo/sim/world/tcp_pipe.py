@@ -100,8 +100,7 @@ class Pipe:
             return
         network = self.network
         path = self.path
-        is_blocked = path.cut or (path.firewall and self.sink.is_server)
-        if is_blocked or path.stalled or not self.sink.machine.up:
+        if path.is_blocked or (path.firewall and self.sink.is_server) or not self.sink.machine.up:
             self._block()
             return
         segment = self.queue[0][1]

@@ -156,13 +156,8 @@ class World:
         )
         # Real clocks are a little wrong even if they are synchronized.
         clock_offset_s = Random(f"{self.seed}:clock:{host_of(name)}").uniform(-0.05, 0.05)
-        return Host(
-            name,
-            machine,
-            drive,
-            WallClock(self.schedule, clock_offset_s),
-            self._make_config(name, ip),
-        )
+        wall_clock = WallClock(self.schedule, clock_offset_s)
+        return Host(name, machine, drive, wall_clock, self._make_config(name, ip))
 
     def _make_config(self, name: str, ip: str, weight: float = 1.0) -> Config:
         # These are the addresses of the first two machines.
@@ -171,10 +166,8 @@ class World:
         if not is_first(name):
             seeds = [self.hosts[host].machine.ip]
         elif self.has_ring_changes and self.hosts:
-            primaries = [
-                member for member in self.members if member in self.hosts and is_first(member)
-            ]
-            seeds = [self.hosts[n].machine.ip for n in primaries if n != name] or seeds
+            primaries = [n for n in self.members if n in self.hosts and is_first(n) and n != name]
+            seeds = [self.hosts[primary].machine.ip for primary in primaries] or seeds
         sections = deepcopy(self._settings)
         sections.setdefault("cluster", {}).update(
             name=CLUSTER, seeds=[f"{seed}:{CLUSTER_PORT}" for seed in seeds]
