@@ -5,7 +5,7 @@ from __future__ import annotations
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle import causality
 from dynamo.sim.oracle.quiescent import FinalCheckerBase
-from dynamo.sim.world.history import BucketChange, format_file_id
+from dynamo.sim.world.history import BucketChange
 
 
 class BucketChangeChecker(FinalCheckerBase):
@@ -86,8 +86,7 @@ class BucketChangeChecker(FinalCheckerBase):
                     continue
                 self.record_violation(
                     "I4",
-                    f"{write.id} of {format_file_id(read.file)}, acknowledged at "
-                    f"{write.ended_at:.3f}, is not shown by {read.coordinator}, which shows "
+                    f"{write.acked_label}, is not shown by {read.coordinator}, which shows "
                     f"{sorted(read.visible_writes)}, although its bucket was not deleted "
                     "after the write",
                 )

@@ -10,7 +10,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from math import inf
 
 from dynamo.sim.world.history import Write
@@ -41,16 +41,22 @@ def required_writes(writes: Sequence[Write]) -> list[Write]:
 
 def superseded_writes(writes: Sequence[Write], may_reappear: MayReappear) -> dict[str, Write]:
     """Map the id of each definitely superseded write to the write that superseded it."""
+    acked_writes = (write for write in writes if write.outcome == "acked")
+    return {
+        older.id: newer
+        for newer, older in _pair_with_covered(acked_writes, writes)
+        if not may_reappear(newer, older)
+    }
+
+
+def _pair_with_covered(
+    newer_writes: Iterable[Write], writes: Iterable[Write]
+) -> Iterator[tuple[Write, Write]]:
+    """Yield (newer, older) for each of `writes` that the context of a newer write covers."""
     by_id = {write.id: write for write in writes}
-    superseded_by: dict[str, Write] = {}
-    for newer in writes:
-        if newer.outcome != "acked" or not newer.covered_writes:
-            continue
-        for write_id in sorted(newer.covered_writes):
-            older = by_id.get(write_id)
-            if older is not None and not may_reappear(newer, older):
-                superseded_by[write_id] = newer
-    return superseded_by
+    for newer in newer_writes:
+        for write_id in sorted(by_id.keys() & (newer.covered_writes or ())):
+            yield newer, by_id[write_id]
 
 
 def deleted_writes(writes: Sequence[Write]) -> dict[str, Write]:
@@ -69,19 +75,12 @@ def deleted_writes(writes: Sequence[Write]) -> dict[str, Write]:
 
 
 def find_false_siblings(
-    visible_ids: Iterable[str], writes: Sequence[Write], may_reappear: MayReappear
+    visible_ids: Collection[str], writes: Sequence[Write], may_reappear: MayReappear
 ) -> tuple[Write, Write] | None:
     """Return (newer, older) if a read returned a write together with one it superseded, or None."""
-    ids = frozenset(visible_ids)
-    by_id = {write.id: write for write in writes}
-    for newer_id in sorted(ids):
-        newer = by_id.get(newer_id)
-        for older_id in (
-            sorted(ids & newer.covered_writes) if newer is not None and newer.covered_writes else ()
-        ):
-            if older_id in by_id and newer is not None and not may_reappear(newer, by_id[older_id]):
-                return newer, by_id[older_id]
-    return None
+    visible_writes = sorted((w for w in writes if w.id in visible_ids), key=lambda write: write.id)
+    pairs = _pair_with_covered(visible_writes, visible_writes)
+    return next((pair for pair in pairs if not may_reappear(*pair)), None)
 
 
 def missing_writes(
@@ -102,7 +101,7 @@ def missing_writes(
 
 
 def find_stale_version(
-    visible_ids: Iterable[str],
+    visible_ids: Collection[str],
     writes: Sequence[Write],
     started_at: float,
     may_reappear: MayReappear,
@@ -111,19 +110,11 @@ def find_stale_version(
 
     Only acknowledged writes count as superseding.
     """
-    ids = frozenset(visible_ids)
-    by_id = {write.id: write for write in writes}
-    for newer in writes:
-        if newer.outcome != "acked" or newer.ended_at >= started_at or not newer.covered_writes:
-            continue
-        for write_id in sorted(newer.covered_writes & ids):
-            older = by_id.get(write_id)
-            if (
-                older is not None
-                and older.ended_at <= newer.started_at
-                and not may_reappear(newer, older)
-            ):
-                return newer, older
+    acked_writes = (w for w in writes if w.outcome == "acked" and w.ended_at < started_at)
+    visible_writes = (write for write in writes if write.id in visible_ids)
+    for newer, older in _pair_with_covered(acked_writes, visible_writes):
+        if older.ended_at <= newer.started_at and not may_reappear(newer, older):
+            return newer, older
     return None
 
 

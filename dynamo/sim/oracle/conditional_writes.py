@@ -83,12 +83,8 @@ class LinearizabilityChecker(FinalCheckerBase):
         """
         dots = self.registry.dots.get(write.id, ())
         if write.precondition is not None and len(dots) > write.may_have_executed:
-            description = (
-                f"{write.id} of {format_file_id(write.file)} got {write.status or 'no answer'}"
-            )
-            self.record_violation(
-                "I19", f"{description}, but the disks had {len(dots)} versions of it"
-            )
+            answer = f"{write.label} got {write.status or 'no answer'}"
+            self.record_violation("I19", f"{answer}, but the disks had {len(dots)} versions of it")
 
 
 def history_to_client_calls(history: History, file: FileId) -> Iterator[ClientCall]:
@@ -103,9 +99,8 @@ def history_to_client_calls(history: History, file: FileId) -> Iterator[ClientCa
         call = ClientCall(
             description, write.started_at, write.ended_at, write.precondition, new_state
         )
-        if (
-            write.precondition is None and write.may_have_executed
-        ):  # Each unconditional attempt may take effect.
+        # Each unconditional attempt may take effect.
+        if write.precondition is None and write.may_have_executed:
             yield from [attrs.evolve(call, outcome="unknown")] * (write.attempt_count - 1)
         if write.outcome == "acked":
             yield call

@@ -41,6 +41,10 @@ class DriveShadowCopy:
     is_outdated: bool = False
     """True while the node knows that its drive is outdated, and reviews its records."""
 
+    def rows(self) -> dict[bytes, None]:
+        """Return the rows of the owned and the fallback records."""
+        return dict.fromkeys((*self.records, *self.fallback_records))
+
     def referenced_chunks(self) -> set[bytes]:
         """Return the digests of all chunks referenced by records and fragments."""
         fragment_records = [fragment.as_record() for fragment in self.fragments.values()]

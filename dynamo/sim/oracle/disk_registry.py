@@ -7,6 +7,8 @@ A dot identifies one write (I5), each attempt has one dot (I11), records never l
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from copy import copy
 from functools import partial
 from operator import attrgetter
 from typing import Any
@@ -33,7 +35,7 @@ from dynamo.sim.oracle.fragments import FragmentChecker
 from dynamo.sim.oracle.hints import HintChecker
 from dynamo.sim.oracle.visibility import DataLossTracker, Dot, VersionArrivalTracker
 from dynamo.sim.world.disk import SimulatedDrive
-from dynamo.sim.world.history import FileId, History, format_file_id
+from dynamo.sim.world.history import FileId, History, Write, format_file_id
 from dynamo.sim.world.memory_tables import Changes
 from dynamo.sim.world.schedule import START_S
 from dynamo.sim.world.tally import InvariantTally
@@ -116,14 +118,14 @@ class DiskRegistry:
             for file in self._history.writes_by_file:
                 for bucket, file_row in self.file_rows(file):
                     self._locations[file_row] = RowLocation(file, bucket)
-                    if row.startswith(
-                        file_row + b"\0"
-                    ):  # The row is an object version of this file.
-                        self._locations[row] = RowLocation(
-                            (file[0], _decode_key(row, bucket)), bucket
-                        )
+                    if row.startswith(file_row + b"\0"):  # An object version of this file.
+                        key = row.removeprefix(bucket.bucket_id).decode()
+                        self._locations[row] = RowLocation((file[0], key), bucket)
             location = self._locations.get(row)
         return location
+
+    def owned_record(self, node: str, row: bytes) -> Record:
+        return self.mirrors[node].records.get(row, EMPTY)
 
     def is_last_write_wins(self, row: bytes) -> bool:
         """Return True if the row's bucket uses last-write-wins."""
@@ -136,10 +138,8 @@ class DiskRegistry:
         if location is None:
             return True
         generations = self.buckets[location.file[0]]
-        return (
-            generations[location.bucket.generation].deleted
-            or max(generations) > location.bucket.generation
-        )
+        generation = location.bucket.generation
+        return generations[generation].deleted or max(generations) > generation
 
     def was_damaged(self, file: FileId) -> bool:
         """Return True if a drive has had a corrupt record of a file, or of one of its versions."""
@@ -150,11 +150,9 @@ class DiskRegistry:
         """Return a record without the tombstones and context entries that were purged anywhere."""
         purged_context = self._purged_contexts.get(row, {})
         versions = tuple(
-            [
-                v
-                for v in record.versions
-                if not v.deleted or v.counter > purged_context.get(v.actor, 0)
-            ]
+            v
+            for v in record.versions
+            if not v.deleted or v.counter > purged_context.get(v.actor, 0)
         )
         needed_actors = {version.actor for version in versions}
         context = {
@@ -266,10 +264,8 @@ class DiskRegistry:
         bucket_name = row.decode()
         state = mirror.buckets[bucket_name] = STATE.decode(row, data)
         generations = self.buckets.setdefault(bucket_name, {})
-        previous_state = generations.get(state.generation)
-        generations[state.generation] = (
-            state if previous_state is None else previous_state.merge(state)
-        )
+        previous = generations.get(state.generation)
+        generations[state.generation] = state if previous is None else previous.merge(state)
         self.fragment_checks.track_bucket(state)
         self._locations.clear()  # The keys of a new generation have other rows.
 
@@ -286,12 +282,8 @@ class DiskRegistry:
                 self.arrivals.record_arrival(dot, node, self.now() + START_S)
             known_version = self.versions.get(dot)
             write = self._history.by_etag.get(version.etag)
-            if (
-                known_version
-                and write
-                and write.id in self.losses.restored_writes
-                and not version.deleted
-            ):
+            is_stored_again = known_version is not None and not version.deleted
+            if is_stored_again and write and write.id in self.losses.restored_writes:
                 self.record_violation(
                     "I3", f"{node} stored {write.id} of {self.describe_row(row)} after its purge"
                 )
@@ -299,18 +291,7 @@ class DiskRegistry:
                 self.versions[dot] = version.strip()
                 # A delete by version id carries the deleted version's ETag.
                 if write is not None and not version.deleted:
-                    dots = self.dots.setdefault(write.id, set())
-                    dots.add(dot)
-                    # A recreated bucket may hold another copy, in a different row.
-                    row_dots = sorted(
-                        f"{actor}.{counter}" for dot_row, actor, counter in dots if dot_row == row
-                    )
-                    if len(row_dots) > write.attempt_count:
-                        message = (
-                            f"{write.id} of {self.describe_row(row)} has several dots per attempt"
-                        )
-                        invariant = "I24" if write.is_idempotent_resend else "I11"
-                        self.record_violation(invariant, f"{message}: {', '.join(row_dots)}")
+                    self._register_dot(write, dot)
             elif _write_identity(known_version) != _write_identity(version):
                 self.record_violation(
                     "I5",
@@ -320,6 +301,16 @@ class DiskRegistry:
                 )
                 continue
             self.record_pass("I5")
+
+    def _register_dot(self, write: Write, dot: Dot) -> None:
+        dots = self.dots.setdefault(write.id, set())
+        dots.add(dot)
+        # A recreated bucket may hold another copy, in a different row.
+        row_dots = sorted(f"{actor}.{counter}" for row, actor, counter in dots if row == dot[0])
+        if len(row_dots) > write.attempt_count:
+            message = f"{write.id} of {self.describe_row(dot[0])} has several dots per attempt"
+            invariant = "I24" if write.is_idempotent_resend else "I11"
+            self.record_violation(invariant, f"{message}: {', '.join(row_dots)}")
 
     def _check_chunks(
         self, node: str, table: str, row: bytes, old_record: Record, new_record: Record
@@ -412,11 +403,9 @@ class DiskRegistry:
             if hint_data is not None or not target or self._hint_row(row, target) != hint:
                 continue
             # The target may have acknowledged the handoff, and then lost its disk.
-            target_record = self._mirrors_before_loss.get(target, DriveShadowCopy()).merged_record(
-                row
-            )
+            lost_mirror = self._mirrors_before_loss.get(target, DriveShadowCopy())
             problem = self.hint_checks.delivery_problem(row, old_record.context, target)
-            if not problem or covers(target_record.context, old_record.context):
+            if not problem or covers(lost_mirror.merged_record(row).context, old_record.context):
                 self.record_pass("I7")
             else:
                 self.record_violation(
@@ -427,21 +416,17 @@ class DiskRegistry:
 
     def _check_set_aside(self, node: str, row: bytes, old_record: Record, changes: Changes) -> None:
         """Check that an outdated node erases only versions that were deleted or replaced."""
-        versions = self._without_purged_versions(row, old_record).versions
+        purged_context = self._purged_contexts.get(row, {})
+        versions = tuple(
+            v for v in old_record.versions if v.counter > purged_context.get(v.actor, 0)
+        )
         if ASIDE not in changes and not all(
             v.deleted or is_delete_marker(v) or self.losses.is_replaced(row, v) for v in versions
         ):
-            self.record_violation(
-                "I7",
-                f"{node} erased its record of {self.describe_row(row)}, "
-                f"{describe_record(old_record)}",
-            )
-        self.losses.record_loss(row, self._without_purged_versions(row, old_record), EMPTY)
-
-    def _without_purged_versions(self, row: bytes, record: Record) -> Record:
-        purged_context = self._purged_contexts.get(row, {})
-        versions = tuple([v for v in record.versions if v.counter > purged_context.get(v.actor, 0)])
-        return self.without_purged(row, Record(record.context, versions, record.replaced))
+            message = f"{node} erased its record of {self.describe_row(row)}"
+            self.record_violation("I7", f"{message}, {describe_record(old_record)}")
+        unpurged_record = Record(old_record.context, versions, old_record.replaced)
+        self.losses.record_loss(row, self.without_purged(row, unpurged_record), EMPTY)
 
     def _check_purge(
         self, node: str, row: bytes, old_record: Record, new_record: Record = EMPTY
@@ -511,31 +496,25 @@ class DiskRegistry:
                         reloaded.corrupt_records[row] = mirror.intact_record(row)
         reloaded.hints = {row: mirror.hints.get(row, False) for row, _ in view.scan("hints", b"")}
         for row, data in view.scan("buckets", b""):
-            try:
+            with suppress(Corrupt):
                 reloaded.buckets[row.decode()] = STATE.decode(row, data)
-            except Corrupt:
-                continue
         self.on_layout_adopted(node, _decode_layout(view.get("meta", LAYOUT_ROW)))
         mirror.is_outdated = _is_outdated(view.get("meta", STANDING_ROW))
         self.hint_checks.forget_drive(node)
         # Update in place, since the callback from `watch_drive` references this object.
-        old_mirror = DriveShadowCopy(
-            mirror.records, mirror.fallback_records, mirror.hints, mirror.buckets
-        )
+        old_mirror = self._mirrors_before_loss[node] = copy(mirror)
         mirror.records = reloaded.records
         mirror.fallback_records = reloaded.fallback_records
         mirror.hints = reloaded.hints
         mirror.buckets = reloaded.buckets
         mirror.corrupt_records = reloaded.corrupt_records
-        self._mirrors_before_loss[node] = old_mirror
-        old_mirror.fragments = mirror.fragments
         self.fragment_checks.reload_drive(node, old_mirror, mirror, view)
-        for row in dict.fromkeys((*reloaded.records, *reloaded.fallback_records)):
+        for row in mirror.rows():
             purged_context = self._purged_contexts.get(row, {})
             self.losses.record_rollback(
                 node, row, old_mirror.merged_record(row), mirror.merged_record(row), purged_context
             )
-        for row in dict.fromkeys((*old_mirror.records, *old_mirror.fallback_records)):
+        for row in old_mirror.rows():
             self.dirty_rows[row] = self.touched_rows[row] = None
             self.losses.record_loss(row, old_mirror.merged_record(row), mirror.merged_record(row))
         return has_corrupt_row
@@ -559,10 +538,6 @@ class DiskRegistry:
 
 
 _write_identity = attrgetter("write", "stamp", "etag")
-
-
-def _decode_key(row: bytes, bucket: Bucket) -> str:
-    return row.removeprefix(bucket.bucket_id).decode()
 
 
 def _is_outdated(data: bytes | None) -> bool:

@@ -51,9 +51,8 @@ class ErasureCodingChecker(FinalCheckerBase):
             label = self.registry.describe_row(row)
             allowed_places[content] = _expected_places(plan, key)
             places = fragment_checks.places.get(content, set())
-            if content in fragment_checks.revived_bodies and not fragment_checks.can_survive(
-                content, 0
-            ):
+            is_revived = content in fragment_checks.revived_bodies
+            if is_revived and not fragment_checks.can_survive(content, 0):
                 allowed_places[content] = places
             elif version.coded and not allowed_places[content] <= places:
                 yield f"{label} lacks fragments: {describe_fragment_places(places)}"
@@ -99,12 +98,10 @@ class ErasureCodingChecker(FinalCheckerBase):
     def _large_versions(self) -> Iterator[tuple[str, bytes, CodePlan, bytes, Version]]:
         for node, mirror in self.registry.mirrors.items():
             for row, record in mirror.records.items():
-                if any(v.chunks for v in record.versions) and (
-                    placement := self._find_placement(row)
-                ):
-                    yield from (
-                        (node, row, *placement, v) for v in large_versions(placement[1], record)
-                    )
+                has_chunks = any(version.chunks for version in record.versions)
+                if has_chunks and (placement := self._find_placement(row)):
+                    for version in large_versions(placement[1], record):
+                        yield node, row, *placement, version
 
     def _find_placement(self, row: bytes) -> tuple[CodePlan, bytes] | None:
         """Return a row's fragment placement and key, or None if its bucket is deleted."""
@@ -127,11 +124,9 @@ class ErasureCodingChecker(FinalCheckerBase):
             is_damaged = node in self.live_checks.data_lost_at
             for row, fragment in mirror.fragments.items():
                 content = fragment_content_id(row, fragment)
-                for digest in (
-                    ()
-                    if content in self.registry.fragment_checks.revived_bodies
-                    else fragment.own_chunks
-                ):
+                if content in self.registry.fragment_checks.revived_bodies:
+                    continue
+                for digest in fragment.own_chunks:
                     data = chunks.get(digest)
                     if data is None or (is_damaged and digest_of(data) != digest):
                         yield f"{node} lacks a chunk of {self.registry.describe_row(content[0])}"

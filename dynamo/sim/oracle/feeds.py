@@ -98,11 +98,9 @@ class ChangeFeedChecker(FinalCheckerBase):
 
         If `write` is None, check the file's deletes instead.
         """
-        return (
-            self.idle_checks.has_lost_delete(file)
-            if write is None
-            else self.idle_checks.was_lost(write)
-        )
+        if write is None:
+            return self.idle_checks.has_lost_delete(file)
+        return self.idle_checks.was_lost(write)
 
     def _must_deliver(self, reader: SimulatedFeedReader, write: Write | None) -> bool:
         """Return True if the feed must deliver a write, given the reader's starting position."""
@@ -114,9 +112,8 @@ class ChangeFeedChecker(FinalCheckerBase):
         """Return True if `older` can never become the current version after `newer`."""
         properties = BUCKETS.get(newer.bucket)
         if properties is not None and properties.conflicts == "siblings":
-            return older.id in (
-                newer.covered_writes or ()
-            ) and not self.live_checks.excuse_reappearance(newer, older)
+            is_covered = older.id in (newer.covered_writes or ())
+            return is_covered and not self.live_checks.excuse_reappearance(newer, older)
         registry = self.registry
         if properties is None:
             is_final = older.attempt_count == 1 and newer.file not in self.history.removals

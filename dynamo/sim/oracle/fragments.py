@@ -21,7 +21,7 @@ from dynamo.kernel.storage.records import fragment_rows, row_keys
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
 from dynamo.kernel.storage.row_codec import FRAGMENT
 from dynamo.sim.oracle.chunks import describe_chunks_at_risk
-from dynamo.sim.oracle.disk_mirror import DriveShadowCopy, RowLocation
+from dynamo.sim.oracle.disk_mirror import DriveShadowCopy, RowLocation, knows_dot
 from dynamo.sim.oracle.hints import DriveRegistry
 from dynamo.sim.world.disk import SimulatedDrive
 from dynamo.sim.world.history import FileId
@@ -66,9 +66,8 @@ class FragmentChecker:
 
     def track_bucket(self, bucket: Bucket) -> None:
         if parity := code_setting_of(bucket.properties).m:
-            self.min_parity[bucket.bucket_id] = min(
-                parity, self.min_parity.get(bucket.bucket_id, parity)
-            )
+            lowest_parity = self.min_parity.get(bucket.bucket_id, parity)
+            self.min_parity[bucket.bucket_id] = min(parity, lowest_parity)
 
     def handle_commit(self, node: str, mirror: DriveShadowCopy, changes: Changes) -> None:
         """Track and check a commit whose records are already in the shadow copy."""
@@ -76,22 +75,16 @@ class FragmentChecker:
             return
         for row, (_, new_data) in changes.get(fragment_rows.FRAGMENTS, {}).items():
             if (old_fragment := mirror.fragments.pop(row, None)) is not None:
-                self.places[fragment_content_id(row, old_fragment)].discard(
-                    (node, old_fragment.k, old_fragment.index)
-                )
-                mirror.unreferenced_at.update(
-                    dict.fromkeys(old_fragment.own_chunks, self.registry.now())
-                )
+                content = fragment_content_id(row, old_fragment)
+                self.places[content].discard((node, old_fragment.k, old_fragment.index))
+                for digest in old_fragment.own_chunks:
+                    mirror.unreferenced_at[digest] = self.registry.now()
+                if new_data is None:
+                    self._check_redundancy(content, f"{node} has freed a fragment")
             if new_data is not None:
-                fragment = self._add_fragment(node, mirror, row, new_data)
-                if risk := describe_chunks_at_risk(
-                    self.registry.drives[node], set(fragment.own_chunks)
-                ):
+                chunks = set(self._add_fragment(node, mirror, row, new_data).own_chunks)
+                if risk := describe_chunks_at_risk(self.registry.drives[node], chunks):
                     self.registry.record_violation("I25", f"{node} stored a fragment, but {risk}")
-            elif old_fragment is not None:
-                self._check_redundancy(
-                    fragment_content_id(row, old_fragment), f"{node} has freed a fragment"
-                )
         for row in (*changes.get("records", ()), *changes.get("held", ())):
             for version in _coded_versions(mirror, row):
                 self._check_redundancy((row, content_id(version.chunks)), f"{node} has no copy")
@@ -104,16 +97,11 @@ class FragmentChecker:
         mirror.fragments = {}
         for row, data in view.scan(fragment_rows.FRAGMENTS, b""):
             self._add_fragment(node, mirror, row, data)
-        for row in (*mirror.records, *mirror.fallback_records):
+        for row in mirror.rows():
             old_bodies = [version.chunks for version in old_mirror.merged_record(row).versions]
-            revived_versions = [
-                version
-                for version in _coded_versions(mirror, row)
-                if version.chunks not in old_bodies
-            ]
-            self.revived_bodies.update(
-                (row, content_id(version.chunks)) for version in revived_versions
-            )
+            for version in _coded_versions(mirror, row):
+                if version.chunks not in old_bodies:
+                    self.revived_bodies.add((row, content_id(version.chunks)))
 
     def handle_departure(self, node: str, mirror: DriveShadowCopy, *, is_excused: bool) -> None:
         """Check that enough fragments remain after a node has left the ring."""
@@ -135,12 +123,14 @@ class FragmentChecker:
 
     def is_coded(self, content: RowContent) -> bool:
         """Return True if any drive has flagged a version with this body as erasure-coded."""
-        versions = (
-            v
-            for mirror in self.registry.mirrors.values()
-            for v in _coded_versions(mirror, content[0])
-        )
-        return any(content_id(version.chunks) == content[1] for version in versions)
+        return any(self._find_coded(content))
+
+    def _find_coded(self, content: RowContent) -> Iterator[tuple[str, Version]]:
+        """Yield each erasure-coded version with this body, and the node that has it."""
+        for node, mirror in self.registry.mirrors.items():
+            for version in _coded_versions(mirror, content[0]):
+                if content_id(version.chunks) == content[1]:
+                    yield node, version
 
     def can_survive(self, content: RowContent, losses: int, *, count_lost: bool = False) -> bool:
         """Return True if the body can be reconstructed after any `losses` hosts fail."""
@@ -162,26 +152,19 @@ class FragmentChecker:
         Even a stale replica counts, since the superseding write may yet be lost, unless the replica
         is on a member that was removed while down.
         """
-        row = content[0]
-        mirrors = self.registry.mirrors
         return any(
-            node not in self.abandoned_members or not self._is_replaced(row, version)
-            for node, mirror in mirrors.items()
-            for version in _coded_versions(mirror, row)
-            if content_id(version.chunks) == content[1]
+            node not in self.abandoned_members or not self._is_replaced(content[0], version)
+            for node, version in self._find_coded(content)
         )
 
     def _is_replaced(self, row: bytes, version: Version) -> bool:
         """Return True if a remaining member has superseded the version and dropped its body."""
         mirrors = self.registry.mirrors
+        records = (mirrors[n].merged_record(row) for n in mirrors.keys() - self.abandoned_members)
         return any(
-            record.context.get(version.actor, 0) >= version.counter
+            knows_dot(record, version.actor, version.counter)
             and all(sibling.chunks != version.chunks for sibling in record.versions)
-            for record in (
-                mirrors[node].merged_record(row)
-                for node in mirrors
-                if node not in self.abandoned_members
-            )
+            for record in records
         )
 
     def _add_fragment(
@@ -204,11 +187,8 @@ class FragmentChecker:
     def _check_redundancy(self, content: RowContent, event: str) -> None:
         registry = self.registry
         row = content[0]
-        if (
-            content in self.revived_bodies
-            or not self._is_needed(content)
-            or registry.is_bucket_deleted(row)
-        ):
+        is_exempt = content in self.revived_bodies or not self._is_needed(content)
+        if is_exempt or registry.is_bucket_deleted(row):
             return
         location = registry.locate(row)
         assert location is not None
@@ -216,12 +196,10 @@ class FragmentChecker:
         if self.can_survive(content, parity, count_lost=True):
             registry.record_pass("I25")
         else:
-            message = (
-                f"{event} of {registry.describe_row(row)}, which does not survive the loss of "
-                f"{parity}"
-            )
             registry.record_violation(
-                "I25", f"{message}: {describe_fragment_places(self.places.get(content, set()))}"
+                "I25",
+                f"{event} of {registry.describe_row(row)}, which does not survive the loss of "
+                f"{parity}: {describe_fragment_places(self.places.get(content, set()))}",
             )
 
 

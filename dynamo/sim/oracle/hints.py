@@ -72,12 +72,11 @@ class HintChecker:
 
     def forget_drive(self, drive: str) -> None:
         """Stop tracking the hints on, or addressed to, a drive that has lost data."""
-        remaining_hints = {
+        self._pending_hints = {
             key: hint
             for key, hint in self._pending_hints.items()
             if drive not in (key[0], hint.target)
         }
-        self._pending_hints = remaining_hints
 
     def handle_departure(self, drive: str) -> None:
         """Stop tracking the hints on a node that has left. It can rejoin only with an empty
@@ -147,12 +146,11 @@ class HintChecker:
         """
         registry = self.registry
         owners = self.registry.owners(row)
-        if registry.losses.was_lost(row, context) or covers(
-            self._stored_context(target, row), context
-        ):
+        target_context = self._stored_context(target, row)
+        if registry.losses.was_lost(row, context) or covers(target_context, context):
             return ""
         if target in owners:
-            return f"{target} only knows {self._stored_context(target, row)}"
+            return f"{target} only knows {target_context}"
         for owner in owners:
             owner_context = self._stored_context(owner, row)
             if not covers(owner_context, context) and not registry.find_hint_holders(row, owner):

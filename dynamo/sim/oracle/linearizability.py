@@ -76,6 +76,11 @@ class _PartialLinearization:
     unknown_bits: int
     state: str
 
+    @property
+    def first_open_index(self) -> int:
+        """The index of the lowest unset bit of `completed_bits`."""
+        return (~self.completed_bits & self.completed_bits + 1).bit_length() - 1
+
 
 def find_contradiction(
     calls: Iterable[ClientCall], steps_max: int = STEPS_MAX
@@ -84,31 +89,17 @@ def find_contradiction(
     search = _LinearizationSearch(list(calls))
     longest_prefix = _PartialLinearization(0, 0, ABSENT)
     stack = [longest_prefix]
-    is_proven = False
     for _ in range(steps_max):
         prefix = stack.pop()
-        if _lowest_unset_bit(prefix.completed_bits) == len(search.completed_calls):
+        if prefix.first_open_index == len(search.completed_calls):
             return None
-        longest_prefix = max(
-            longest_prefix,
-            prefix,
-            key=lambda candidate: _lowest_unset_bit(candidate.completed_bits),
-        )
-        stack += reversed(
-            [
-                extension
-                for extension in search.extend_prefix(prefix)
-                if search.visit_prefix(extension)
-            ]
-        )
+        if prefix.first_open_index > longest_prefix.first_open_index:
+            longest_prefix = prefix
+        stack += reversed(list(filter(search.visit_prefix, search.extend_prefix(prefix))))
         if not stack:
-            is_proven = True
             break
-    return LinearizationFailure(
-        search.completed_calls[_lowest_unset_bit(longest_prefix.completed_bits)],
-        longest_prefix.state,
-        is_proven,
-    )
+    call = search.completed_calls[longest_prefix.first_open_index]
+    return LinearizationFailure(call, longest_prefix.state, is_proven=not stack)
 
 
 class _LinearizationSearch:
@@ -131,7 +122,7 @@ class _LinearizationSearch:
     def extend_prefix(self, prefix: _PartialLinearization) -> Iterator[_PartialLinearization]:
         """Yield the extensions of a partial linearization by one operation, most promising
         first."""
-        first_index = _lowest_unset_bit(prefix.completed_bits)
+        first_index = prefix.first_open_index
         deadline = self.completed_calls[first_index].ended_at
         writes = []
         for index in range(first_index, len(self.completed_calls)):
@@ -183,8 +174,3 @@ class _LinearizationSearch:
             return False
         visited_masks.append(prefix.unknown_bits)
         return True
-
-
-def _lowest_unset_bit(bits: int) -> int:
-    """Return the index of the lowest unset bit."""
-    return (~bits & bits + 1).bit_length() - 1

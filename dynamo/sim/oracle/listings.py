@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Collection
 from itertools import cycle, product
 
 import msgspec
@@ -29,39 +30,33 @@ class ListingChecker(FinalCheckerBase):
         `visible_ids` maps each key to the write ids that reads returned.
         """
         visible_ids = self._revived_files() | visible_ids
-        jobs = [
-            (node, bucket, FULL_PAGE_SIZE if (number + node_index) % 3 == 0 else SMALL_PAGE_SIZE)
-            for number, bucket in enumerate(BUCKETS)
-            for node_index, node in enumerate(self.world.running())
-        ]
-        for node, bucket, limit in jobs:
-            etags = self.world.schedule.wait(self.list_bucket(node, bucket, limit))
-            if etags is None:
-                continue
-            readable_keys = {
-                key: ids
-                for (key_bucket, key), ids in visible_ids.items()
-                if key_bucket == bucket and ids
-            }
-            for key in sorted({*etags, *readable_keys}):
-                if (key in etags) != (key in readable_keys):
-                    problem = (
-                        "is listed but not found" if key in etags else "is found but not listed"
-                    )
-                    self._record_violation(f"{format_file_id((bucket, key))} {problem} at {node}")
-                elif not self._is_etag_among(etags[key], readable_keys[key]):
-                    problem = (
-                        f"is listed with ETag {etags[key][:12]} but read as "
-                        f"{sorted(readable_keys[key])}"
-                    )
-                    self._record_violation(f"{format_file_id((bucket, key))} {problem} at {node}")
-                else:
-                    self.record_pass("I12")
-        self._check_folders(visible_ids)
+        readable = {file: ids for file, ids in visible_ids.items() if ids}
+        nodes = self.world.running()
+        for number, bucket in enumerate(BUCKETS):
+            for index, node in enumerate(nodes, number):
+                limit = SMALL_PAGE_SIZE if index % 3 else FULL_PAGE_SIZE
+                etags = self.world.schedule.wait(self.list_bucket(node, bucket, limit))
+                if etags is not None:
+                    self._check_entries(node, bucket, etags, readable)
+        self._check_folders(readable)
         self._check_node_totals()
-        self._check_bucket_totals(
-            Counter(bucket for (bucket, _), ids in visible_ids.items() if ids)
-        )
+        self._check_bucket_totals(Counter(bucket for bucket, _ in readable))
+
+    def _check_entries(
+        self, node: str, bucket: str, etags: dict[str, str], readable: dict[FileId, frozenset[str]]
+    ) -> None:
+        for key in sorted({*etags, *(file[1] for file in readable if file[0] == bucket)}):
+            ids = readable.get((bucket, key))
+            if not ids:
+                problem = "is listed but not found"
+            elif key not in etags:
+                problem = "is found but not listed"
+            elif not self._is_etag_among(etags[key], ids):
+                problem = f"is listed with ETag {etags[key][:12]} but read as {sorted(ids)}"
+            else:
+                self.record_pass("I12")
+                continue
+            self._record_violation(f"{format_file_id((bucket, key))} {problem} at {node}")
 
     def _revived_files(self) -> dict[FileId, frozenset[str]]:
         """Return the writes of files that a disk rollback resurrected without their fragments.
@@ -74,17 +69,13 @@ class ListingChecker(FinalCheckerBase):
             if self.registry.fragment_checks.is_unreadable(file)
         }
 
-    def _check_folders(self, visible_ids: dict[FileId, frozenset[str]]) -> None:
+    def _check_folders(self, readable: Collection[FileId]) -> None:
         """Check that delimited listings return exactly the common prefixes of the readable keys."""
         nodes = cycle(self.world.running())
         for bucket, delimiter in product(BUCKETS, filter(None, DELIMITERS)):
             node = next(nodes)
             etags = self.world.schedule.wait(self.list_bucket(node, bucket, delimiter=delimiter))
-            keys = [
-                key
-                for (key_bucket, key), ids in visible_ids.items()
-                if key_bucket == bucket and ids
-            ]
+            keys = [key for key_bucket, key in readable if key_bucket == bucket]
             expected_keys = {folder_of(key, delimiter) or key for key in keys}
             if etags is not None and (wrong_keys := expected_keys.symmetric_difference(etags)):
                 subject = f"{bucket} with the delimiter {delimiter!r}"
@@ -142,9 +133,8 @@ class ListingChecker(FinalCheckerBase):
                 self._record_violation(f"{node} did not answer GET /v1/cluster at rest")
                 continue
             hosts = msgspec.json.decode(response.body)["members"]
-            for member in (
-                process for host in hosts for process in host.get("processes") or [host]
-            ):
+            processes = (process for host in hosts for process in host.get("processes") or [host])
+            for member in processes:
                 if member["name"] == node:
                     self._check_totals(node, (member["objects"], member["bytes"]))
 

@@ -34,10 +34,8 @@ class LivenessViewTracker:
         The view of `coordinator` is checked too, since it may have left the ring.
         """
         names = self.world.present_nodes()
-        nodes = [
-            self.world.hosts[name].node
-            for name in ([*names, coordinator] if coordinator else names)
-        ]
+        observers = [*names, coordinator] if coordinator else names
+        nodes = [self.world.hosts[name].node for name in observers]
         return all(
             node and node.view.joined and all(map(node.view.is_healthy, names)) for node in nodes
         )

@@ -8,19 +8,16 @@ requires the same two records in consecutive checks, on nodes that are neither p
 from __future__ import annotations
 
 from itertools import combinations
-from typing import TYPE_CHECKING
 
 import attrs
 
-from dynamo.kernel.model.record import EMPTY, Record
+from dynamo.kernel.model.record import Record
 from dynamo.kernel.ring.ring import position
 from dynamo.kernel.storage.records import record_rows
+from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.sim.oracle.disk_mirror import RowLocation, describe_record
-
-if TYPE_CHECKING:
-    from dynamo.kernel.storage.records.merkle_index import MerkleIndex
-    from dynamo.sim.oracle.ring_changes import RingChangeChecker
+from dynamo.sim.oracle.ring_changes import RingChangeChecker
 
 CHECK_INTERVAL_S = 1.0
 """Interval between checks."""
@@ -63,15 +60,8 @@ class MerkleTreeChecker:
         """Return a node's Merkle index, or None if it is incomplete or the node is impaired."""
         host = self.rings.world.hosts[name]
         node = host.node
-        machine = host.machine
-        drive = host.drive
-        if (
-            node is None
-            or machine.paused
-            or machine.event_cost_s
-            or drive.stalled
-            or drive.slowdown > 1.0
-        ):
+        is_machine_slow = host.machine.paused or host.machine.event_cost_s
+        if node is None or is_machine_slow or host.drive.stalled or host.drive.slowdown > 1.0:
             return None
         if not node.view.joined or node.view.layout != self.rings.latest:
             return None
@@ -88,35 +78,21 @@ class MerkleTreeChecker:
         """Compare the records of a row between all pairs of its owners."""
         registry = self.rings.live_checks.registry
         location = registry.locate(row)
+        if location is None:
+            return
         owners = [owner for owner in self.rings.owners(row) if owner in registry.mirrors]
-        for first_owner, second_owner in combinations(owners, 2):
-            first_record, second_record = (
-                registry.mirrors[owner].records.get(row, EMPTY)
-                for owner in (first_owner, second_owner)
-            )
-            if (
-                location is None
-                or (row, first_owner, second_owner) in self._reported_pairs
-                or first_record.has_same_versions(second_record)
-            ):
+        for names in combinations(owners, 2):
+            pair = (row, *names)
+            first, second = (registry.owned_record(name, row) for name in names)
+            if pair in self._reported_pairs or first.has_same_versions(second):
                 continue
-            is_damaged = self._is_damaged(first_owner, row) or self._is_damaged(second_owner, row)
-            if (
-                is_damaged
-                or first_owner not in merkle_indexes
-                or second_owner not in merkle_indexes
-            ):
+            if any(self._is_damaged(name, row) or name not in merkle_indexes for name in names):
                 registry.touched_rows[row] = None  # Retry at the next check.
                 continue
-            pair = (row, first_owner, second_owner)
-            self._differing_records[pair] = (first_record, second_record)
-            old_records = previous_records.get(pair)
+            self._differing_records[pair] = (first, second)
+            old_first, old_second = previous_records.get(pair, (None, None))
             # A commit replaces the object, so the same objects mean that nothing was written since.
-            if (
-                old_records is not None
-                and old_records[0] is first_record
-                and old_records[1] is second_record
-            ):
+            if old_first is first and old_second is second:
                 self._compare_leaves(pair, location, merkle_indexes)
 
     def _is_damaged(self, name: str, row: bytes) -> bool:
@@ -133,17 +109,12 @@ class MerkleTreeChecker:
         """Report a violation if two owners' records differ but their Merkle trees match."""
         row, first_owner, second_owner = pair
         live_checks = self.rings.live_checks
-        first_hash, second_hash = [
-            _leaf_hash(merkle_indexes[name], location) for name in (first_owner, second_owner)
-        ]
+        first_hash, second_hash = (_leaf_hash(merkle_indexes[name], location) for name in pair[1:])
         if first_hash != second_hash:
             live_checks.tally.record_pass("I6")
             return
         self._reported_pairs.add(pair)
-        states = [
-            describe_record(live_checks.registry.mirrors[name].records.get(row, EMPTY))
-            for name in pair[1:]
-        ]
+        states = [describe_record(live_checks.registry.owned_record(n, row)) for n in pair[1:]]
         live_checks.record_violation(
             "I6",
             f"the Merkle trees of {first_owner} and {second_owner} are equal for "

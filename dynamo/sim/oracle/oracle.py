@@ -153,25 +153,22 @@ class Oracle:
             if name in registry.mirrors
         ):
             return False
-        if self.rings.unsteady_reason() or set(self.world.running()) != set(
-            self.world.present_nodes()
-        ):
+        if self.rings.unsteady_reason() or self.world.running() != self.world.present_nodes():
             return False
         if self._update_diverged_rows() or self._has_orphaned_uploads() or self._is_purge_pending():
             return False
         return self._coding_checks.confirm_fragments_rebuilt()
 
+    def _await(self, is_done: Callable[[], bool]) -> bool:
+        return self.world.run_until(is_done, SETTLE_POLL_S, SETTLE_TIMEOUT_S)
+
     def _await_erasure_coding(self) -> None:
         """Advance time until erasure coding has finished, and check the result."""
         if self.registry.fragment_checks.min_parity and not self.rings.unsteady_reason():
-            self.world.run_until(
-                lambda: not any(self._coding_checks.describe_problems()),
-                SETTLE_POLL_S,
-                SETTLE_TIMEOUT_S,
-            )
+            self._await(lambda: not any(self._coding_checks.describe_problems()))
             self._coding_checks.check()
             self.world.run_for(SETTLE_POLL_S)  # Freed chunks are deleted.
-            self.world.run_until(self.check_converged, SETTLE_POLL_S, SETTLE_TIMEOUT_S)
+            self._await(self.check_converged)
 
     def _is_purge_pending(self) -> bool:
         """Return True if a deleted bucket is retained, and its grace period ends within the run."""
@@ -241,11 +238,9 @@ class Oracle:
             if self._nodes.is_recovered() and not self.rings.unsteady_reason():
                 repair_checks.check_repaired(self._update_diverged_rows())
             repair_checks.resume()
-        self.world.run_until(self.check_converged, SETTLE_POLL_S, SETTLE_TIMEOUT_S)
+        self._await(self.check_converged)
         self._await_erasure_coding()
-        self.world.run_until(
-            lambda: not idle_checks.is_freeing_chunks(), SETTLE_POLL_S, SETTLE_TIMEOUT_S
-        )
+        self._await(lambda: not idle_checks.is_freeing_chunks())
         self._run_final_checks(inject_bit_rot)
 
     def _run_final_checks(self, inject_bit_rot: Callable[[], None]) -> None:
@@ -264,18 +259,16 @@ class Oracle:
         BucketChangeChecker(idle_checks).check_last_changes()
         if self.check_converged():
             inject_bit_rot()
-            self.world.run_until(self.check_converged, SETTLE_POLL_S, SETTLE_TIMEOUT_S)
+            self._await(self.check_converged)
             idle_checks.check_repaired()
             self._await_erasure_coding()
         LinearizabilityChecker(idle_checks).check()
         VersionListingChecker(idle_checks).check()
         if self._clients.readers:
-            self.world.run_until(self.check_converged, SETTLE_POLL_S, SETTLE_TIMEOUT_S)
+            self._await(self.check_converged)
             ChangeFeedChecker(idle_checks).check(self._clients.readers)
         LinearizabilityChecker(idle_checks).check_idempotency()
-        if not self.world.run_until(
-            lambda: not self._nodes.describe_stale_views(), SETTLE_POLL_S, SETTLE_TIMEOUT_S
-        ):
+        if not self._await(lambda: not self._nodes.describe_stale_views()):
             # Garbage collection of tombstones and fragments would wait for that member forever.
             self.live_checks.record_violation(
                 "I6", f"At rest, {self._nodes.describe_stale_views()[0]}"
@@ -288,9 +281,6 @@ class Oracle:
         self._nodes.poll()
         self._availability.poll()
         now = EPOCH_S + self.world.schedule.now - START_S
-        clock_errors = [host.wall_clock() - now for host in self.world.hosts.values()]
-        self._clock_errors = (
-            min(*clock_errors, *self._clock_errors),
-            max(*clock_errors, *self._clock_errors),
-        )
+        errors = [host.wall_clock() - now for host in self.world.hosts.values()]
+        self._clock_errors = min(*errors, *self._clock_errors), max(*errors, *self._clock_errors)
         self.world.schedule.callLater(POLL_S, self._poll)

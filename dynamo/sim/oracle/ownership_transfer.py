@@ -19,7 +19,7 @@ from dynamo.sim.oracle import causality
 from dynamo.sim.oracle.disk_mirror import covers, knows_dot
 from dynamo.sim.oracle.operations import ClientOperationChecker, keeps_siblings
 from dynamo.sim.oracle.visibility import Dot
-from dynamo.sim.world.history import Write, format_file_id
+from dynamo.sim.world.history import Write
 from dynamo.sim.world.world import World
 
 
@@ -64,11 +64,8 @@ class OwnershipTransferChecker:
     def poll(self, down_nodes: set[str]) -> None:
         """Poll the transfer, and check nodes that have caught up."""
         rings = self.rings
-        lagging_members = (
-            []
-            if rings.latest.stage == "steady"
-            else self._lagging_members(rings.latest, down_nodes)
-        )
+        is_steady = rings.latest.stage == "steady"
+        lagging_members = [] if is_steady else self._lagging_members(rings.latest, down_nodes)
         if rings.latest.stage == "coming" and lagging_members:
             self.cutoff_at = rings.world.schedule.now
         for member in lagging_members:
@@ -81,15 +78,12 @@ class OwnershipTransferChecker:
 
     def _lagging_members(self, layout: Layout, down_nodes: set[str]) -> list[str]:
         """Return the live members that still use an older layout."""
-        nodes = [
-            (name, self.rings.world.hosts[name].node)
+        return [
+            name
             for name in layout.names()
             if name not in down_nodes
-        ]
-        return [
-            member
-            for member, node in nodes
-            if node is not None and node.view.layouts.acked_version < layout.version
+            and (node := self.rings.world.hosts[name].node) is not None
+            and node.view.layouts.acked_version < layout.version
         ]
 
     def check_stage_advance(
@@ -124,35 +118,24 @@ class OwnershipTransferChecker:
         for write, dot in self._required_writes():
             old_owners = rings.owners_among(pending_layout.members, dot[0])
             new_owners = rings.owners_among(pending_layout.second_members, dot[0])
-            sources = [
-                owner
-                for owner in old_owners
-                if owner not in down_nodes and self._had_version(dot, owner)
-            ]
+            sources = [o for o in old_owners if o not in down_nodes and self._had_version(dot, o)]
             holders = live_checks.registry.find_holders(dot)
-            missing_owners = [
-                owner for owner in new_owners if owner not in old_owners and owner not in holders
-            ]
-            live_missing_owners = [owner for owner in missing_owners if owner not in down_nodes]
+            missing_owners = [owner for owner in new_owners if owner not in holders]
+            live_missing_owners = [o for o in missing_owners if o not in (*old_owners, *down_nodes)]
             if sources and live_missing_owners:
                 self._record_violation(
                     f"reads switch after layout {pending_layout.version}, but "
-                    f"{', '.join(live_missing_owners)} has not pulled {write.id} of "
-                    f"{format_file_id(write.file)}, which {', '.join(sources)} had when all "
-                    "nodes began to use that layout"
+                    f"{', '.join(live_missing_owners)} has not pulled {write.label}, which "
+                    f"{', '.join(sources)} had when all nodes began to use that layout"
                 )
             elif sources:
                 live_checks.tally.record_pass("I16")
-            synced_owners = [owner for owner in new_owners if owner in holders]
-            for member in [
-                owner for owner in new_owners if owner in down_nodes and owner not in holders
-            ]:
-                if self._has_synced(member, pending_layout):
-                    continue  # The node is up again and has pulled its new data.
-                if sources and len(synced_owners) == len(new_owners) - 1:
-                    self._missed_writes.setdefault(member, []).append(
-                        MissedWrite(write, dot, pending_layout.version + 1)
-                    )
+            if sources and len(missing_owners) == 1:
+                (member,) = missing_owners
+                # The node may be up again, and have pulled its new data.
+                if member in down_nodes and not self._has_synced(member, pending_layout):
+                    missed_write = MissedWrite(write, dot, pending_layout.version + 1)
+                    self._missed_writes.setdefault(member, []).append(missed_write)
         self._check_hints_forwarded(pending_layout, down_nodes)
 
     def _has_synced(self, member: str, pending_layout: Layout) -> bool:
@@ -168,17 +151,11 @@ class OwnershipTransferChecker:
 
     def _required_writes(self) -> Iterator[tuple[Write, Dot]]:
         """Yield each acknowledged write that nothing has replaced, with its dots."""
-        live_checks = self.rings.live_checks
-        for file, writes in live_checks.history.writes_by_file.items():
-            if not keeps_siblings(file[0]):
-                continue
-            for write in causality.required_writes(writes):
-                for dot in sorted(live_checks.registry.dots.get(write.id, ())):
-                    if (
-                        not write.is_superseded
-                        and write.id not in live_checks.registry.losses.lost_writes
-                    ):
-                        yield write, dot
+        registry = self.rings.live_checks.registry
+        for file, writes in self.rings.live_checks.history.writes_by_file.items():
+            for write in causality.required_writes(writes) if keeps_siblings(file[0]) else ():
+                if not write.is_superseded and write.id not in registry.losses.lost_writes:
+                    yield from ((write, dot) for dot in sorted(registry.dots.get(write.id, ())))
 
     def _check_hints_forwarded(self, pending_layout: Layout, down_nodes: set[str]) -> None:
         """Check that the data of all pending hints has been forwarded to the new owners."""
@@ -219,17 +196,13 @@ class OwnershipTransferChecker:
         """Check that a node has a write that it missed while it was down."""
         rings = self.rings
         registry = self.rings.live_checks.registry
+        write = missed_write.write
         row = missed_write.dot[0]
-        is_excused = (
-            rings.live_checks.data_lost_at.get(member, -1.0) > 0
-            or missed_write.write.id in registry.losses.lost_writes
-        )
-        if member in rings.world.absent or is_excused:
+        has_lost_data = rings.live_checks.data_lost_at.get(member, -1.0) > 0
+        if member in rings.world.absent or has_lost_data or write.id in registry.losses.lost_writes:
             return
-        writes = rings.live_checks.history.writes_by_file[missed_write.write.file]
-        if missed_write.write.is_superseded or missed_write.write not in causality.required_writes(
-            writes
-        ):
+        writes = rings.live_checks.history.writes_by_file[write.file]
+        if write.is_superseded or write not in causality.required_writes(writes):
             return
         if member not in rings.owners(row) or registry.is_bucket_deleted(row):
             return
@@ -238,7 +211,7 @@ class OwnershipTransferChecker:
             return
         self._record_violation(
             f"{member} was down while the ring changed to layout {missed_write.version}. It "
-            f"reports that it is complete, but lacks {missed_write.write.id} of "
+            f"reports that it is complete, but lacks {write.id} of "
             f"{registry.describe_row(row)}, which all other owners had"
         )
 

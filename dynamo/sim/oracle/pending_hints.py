@@ -14,7 +14,7 @@ from dynamo.sim.oracle import causality
 from dynamo.sim.oracle.listings import ListingChecker
 from dynamo.sim.oracle.operations import effective_quorums, keeps_siblings
 from dynamo.sim.oracle.quiescent import FinalCheckerBase
-from dynamo.sim.world.history import FileId, Write, format_file_id
+from dynamo.sim.world.history import FileId, Write
 from dynamo.sim.world.schedule import START_S
 
 IN_FLIGHT_MAX_S = 6.0
@@ -100,8 +100,8 @@ class PendingHintChecker(FinalCheckerBase):
             newer, older = pair
             self.record_violation(
                 "I3",
-                f"{older.id} of {format_file_id(file)} is in {observation.description} as "
-                f"soon as all nodes were back, although {newer.id} had replaced it; "
+                f"{older.label} is in {observation.description} as soon as all nodes were back, "
+                f"although {newer.id} had replaced it; "
                 f"{self.live_checks.describe_locations(newer, older)}; "
                 f"{self.idle_checks.describe_records(file)}",
             )
@@ -137,21 +137,13 @@ class PendingHintChecker(FinalCheckerBase):
         nodes = [node for node in self.world.running() if node not in isolated_nodes]
         started_at = self.world.schedule.now
         for observation in self._read_and_list(self._sibling_files(split_rows)[:FILES_MAX], nodes):
-            if (
-                observation.r
-                != effective_quorums(observation.file[0], self.live_checks.member_count)[1]
-            ):
+            r = observation.r
+            if r != self._default_r(observation.file):
                 continue
-            missing_write = self._find_missing_write(
-                observation,
-                partial(
-                    self._must_be_visible,
-                    isolated_nodes=isolated_nodes,
-                    started_at=started_at,
-                    r=observation.r,
-                ),
+            is_required = partial(
+                self._must_be_visible, isolated_nodes=isolated_nodes, started_at=started_at, r=r
             )
-            if missing_write:
+            if missing_write := self._find_missing_write(observation, is_required):
                 self._report_lost_write(
                     missing_write, observation, f"while {', '.join(isolated_nodes)} are partitioned"
                 )
@@ -190,6 +182,9 @@ class PendingHintChecker(FinalCheckerBase):
 
     # Shared helpers.
 
+    def _default_r(self, file: FileId) -> int:
+        return effective_quorums(file[0], self.live_checks.member_count)[1]
+
     def _file_writes(self, file: FileId) -> list[Write]:
         return self.history.writes_by_file.get(file, [])
 
@@ -202,9 +197,7 @@ class PendingHintChecker(FinalCheckerBase):
         self, files: Sequence[FileId], nodes: Sequence[str]
     ) -> list[VisibleVersions]:
         """Read and list the keys through each of the nodes. Requests that fail are left out."""
-        read_quorums = {
-            file: effective_quorums(file[0], self.live_checks.member_count)[1] for file in files
-        }
+        reads = [(file, r) for file in files for r in dict.fromkeys((self._default_r(file), 1))]
         listings: list[tuple[str, str, int, dict[str, str]]] = []
 
         async def list_through(node: str, bucket: str, r: int) -> None:
@@ -214,17 +207,10 @@ class PendingHintChecker(FinalCheckerBase):
             if etags is not None:
                 listings.append((node, bucket, r, etags))
 
-        for bucket, r in sorted(
-            {(file[0], r) for file, default_r in read_quorums.items() for r in (default_r, 1)}
-        ):
+        for bucket, r in sorted({(file[0], r) for file, r in reads}):
             for node in nodes:
                 self.world.schedule.spawn(list_through(node, bucket, r))
-        jobs = [
-            (node, file, r)
-            for file, default_r in read_quorums.items()
-            for r in {default_r: 0, 1: 0}
-            for node in nodes
-        ]
+        jobs = [(node, file, r) for file, r in reads for node in nodes]
         observations = [
             VisibleVersions(read.coordinator, read.file, read.r or 0, read.visible_writes, False)
             for read in self.idle_checks.run_reads(jobs, must_succeed=False)
@@ -257,9 +243,7 @@ class PendingHintChecker(FinalCheckerBase):
     def _report_lost_write(self, write: Write, observation: VisibleVersions, occasion: str) -> None:
         self.record_violation(
             "I1",
-            f"{write.id} of {format_file_id(observation.file)}, acknowledged at "
-            f"{write.ended_at:.3f} by {write.coordinator}, is not in "
-            f"{observation.description} {occasion}; "
-            f"{self.live_checks.describe_locations(write)}; "
+            f"{write.acked_label} by {write.coordinator}, is not in {observation.description} "
+            f"{occasion}; {self.live_checks.describe_locations(write)}; "
             f"{self.idle_checks.describe_records(observation.file)}",
         )

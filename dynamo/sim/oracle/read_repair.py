@@ -7,6 +7,7 @@ owner must have the merged record.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import cycle
 
 import attrs
 from twisted.internet.defer import gatherResults
@@ -59,14 +60,10 @@ class ReadRepairChecker(FinalCheckerBase):
 
     def check_repaired(self, rows: Sequence[bytes]) -> None:
         """Read diverged rows, and check that read repair fixes them (I6). Call `pause()` first."""
-        nodes = self._live_members()
-        due_rows = (
-            [row for row in rows if self._needs_repair(row)][:KEYS_MAX] if self.is_paused else []
-        )
-        probes = [
-            self._prepare_probe(row, nodes[index % len(nodes)])
-            for index, row in enumerate(due_rows)
-        ]
+        if not self.is_paused:
+            return
+        due_rows = [row for row in rows if self._needs_repair(row)][:KEYS_MAX]
+        probes = list(map(self._prepare_probe, due_rows, cycle(self._live_members())))
         if not probes:
             return
         responses = self._send_all([(probe.node, self._build_request(probe)) for probe in probes])
@@ -102,9 +99,8 @@ class ReadRepairChecker(FinalCheckerBase):
         merged_record = EMPTY
         is_last_write_wins = registry.is_last_write_wins(row)
         for owner in owners:
-            merged_record = merged_record.merge(
-                registry.mirrors[owner].records.get(row, EMPTY), latest=is_last_write_wins
-            )
+            record = registry.owned_record(owner, row)
+            merged_record = merged_record.merge(record, latest=is_last_write_wins)
         return RepairProbe(row, node, owners, merged_record)
 
     def _build_request(self, probe: RepairProbe) -> bytes:
@@ -118,14 +114,12 @@ class ReadRepairChecker(FinalCheckerBase):
         responders = response.header(b"x-dynamo-replicas").split(", ")
         if not set(hosts_of(probe.owners)) <= set(responders) or self._was_coded_since(probe):
             return
+        is_last_write_wins = registry.is_last_write_wins(probe.row)
         for owner in probe.owners:
-            record = registry.mirrors[owner].records.get(probe.row, EMPTY)
-            merged_record = record.merge(
-                probe.merged_record, latest=registry.is_last_write_wins(probe.row)
-            )
-            if covers(
-                record.context, probe.merged_record.context
-            ) and merged_record.has_same_versions(record):
+            record = registry.owned_record(owner, probe.row)
+            merged_record = record.merge(probe.merged_record, latest=is_last_write_wins)
+            has_context = covers(record.context, probe.merged_record.context)
+            if has_context and merged_record.has_same_versions(record):
                 self.record_pass("I6")
                 continue
             self.record_violation(
@@ -137,9 +131,7 @@ class ReadRepairChecker(FinalCheckerBase):
 
     def _was_coded_since(self, probe: RepairProbe) -> bool:
         uncoded_dots = {(v.actor, v.counter) for v in probe.merged_record.versions if not v.coded}
-        records = [
-            self.registry.mirrors[owner].records.get(probe.row, EMPTY) for owner in probe.owners
-        ]
+        records = [self.registry.owned_record(owner, probe.row) for owner in probe.owners]
         return any(
             v.coded and (v.actor, v.counter) in uncoded_dots for r in records for v in r.versions
         )

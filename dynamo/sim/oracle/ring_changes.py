@@ -12,18 +12,18 @@ import attrs
 
 from dynamo.kernel.hosts import host_of, is_first, member_name
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.model.record import EMPTY, Record
+from dynamo.kernel.model.record import Record
 from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle import causality
-from dynamo.sim.oracle.disk_mirror import covers, describe_record
+from dynamo.sim.oracle.disk_mirror import DriveShadowCopy, covers, describe_record
 from dynamo.sim.oracle.disk_registry import DiskRegistry
 from dynamo.sim.oracle.host_disks import describe_uneven_shares, describe_unrequested_changes
 from dynamo.sim.oracle.liveness import is_seen_up
 from dynamo.sim.oracle.operations import ClientOperationChecker, effective_quorums, keeps_siblings
 from dynamo.sim.oracle.ownership_transfer import OwnershipTransferChecker
-from dynamo.sim.world.history import Write, format_file_id
+from dynamo.sim.world.history import Write
 from dynamo.sim.world.world import World
 
 MARGIN_S = 0.3
@@ -157,12 +157,8 @@ class RingChangeChecker:
 
     def active_rings(self) -> list[Ring]:
         """Return the ring that reads use, and the second ring if there is one."""
-        layout = self.latest
-        return [
-            self._get_ring(members)
-            for members in (layout.members, layout.second_members)
-            if members
-        ]
+        member_lists = (self.latest.members, self.latest.second_members)
+        return [self._get_ring(members) for members in member_lists if members]
 
     def owners(self, row: bytes) -> tuple[str, ...]:
         """Return the owners of a row in the ring that reads use, or () if its bucket does not
@@ -199,9 +195,7 @@ class RingChangeChecker:
     def _get_ring(self, members: tuple[RingMember, ...]) -> Ring:
         if members not in self._rings:
             config = self.world.hosts[self.world.names[0]].config
-            partitions = config.cluster.partitions
-            replicas = config.replication.n
-            self._rings[members] = Ring(members, partitions, replicas)
+            self._rings[members] = Ring(members, config.cluster.partitions, config.replication.n)
         return self._rings[members]
 
     def unsteady_reason(self) -> str:
@@ -234,11 +228,9 @@ class RingChangeChecker:
             for member in world.configured_members(name)
         }
         weights = {m.name: (m.weight, m.size) for m in latest.members}
-        return (
-            ""
-            if expected_weights == weights
-            else f"The weights and sizes are {weights}, but should be {expected_weights}."
-        )
+        if weights != expected_weights:
+            return f"The weights and sizes are {weights}, but should be {expected_weights}."
+        return ""
 
     # Data placement.
 
@@ -272,10 +264,9 @@ class RingChangeChecker:
                 holding_owners = [owner for owner in owners if owner in holders]
                 if owners and len(holding_owners) + lost_count < w:
                     self._record_violation(
-                        f"{write.id} of {format_file_id(write.file)} was acknowledged by "
-                        f"{write.coordinator} with W={w}. Of its owners {', '.join(owners)} "
-                        f"in {self.latest.stage} layout {self.latest.version}, "
-                        f"{', '.join(holding_owners) or 'nobody'} has it"
+                        f"{write.label} was acknowledged by {write.coordinator} with W={w}. Of its "
+                        f"owners {', '.join(owners)} in {self.latest.stage} layout "
+                        f"{self.latest.version}, {', '.join(holding_owners) or 'nobody'} has it"
                     )
                 elif owners:
                     self.live_checks.tally.record_pass("I16")
@@ -299,16 +290,12 @@ class RingChangeChecker:
             if not keeps_siblings(file[0]):
                 continue
             for write in causality.required_writes(writes):
+                if write.ended_at > self._pending_ring_at - MARGIN_S or write.is_superseded:
+                    continue
                 holders = self.live_checks.find_holders(write) or ()
                 for row in sorted({dot[0] for dot in self._registry.dots.get(write.id, ())}):
                     owners = self._owners_in(old_ring, row)
-                    if (
-                        write.ended_at > self._pending_ring_at - MARGIN_S
-                        or write.is_superseded
-                        or not owners
-                    ):
-                        continue
-                    if not all(owner in holders for owner in owners):
+                    if not owners or not all(owner in holders for owner in owners):
                         continue
                     if all(owner in down_nodes for owner in owners):
                         continue  # No source was available.
@@ -316,8 +303,8 @@ class RingChangeChecker:
                     if any(owner not in down_nodes for owner in missing_owners):
                         self._record_violation(
                             f"reads switch after layout {pending_layout.version}, but "
-                            f"{', '.join(missing_owners)} lacks {write.id} of "
-                            f"{format_file_id(file)}, which {', '.join(owners)} have"
+                            f"{', '.join(missing_owners)} lacks {write.label}, which "
+                            f"{', '.join(owners)} have"
                         )
                     else:
                         self.live_checks.tally.record_pass("I16")
@@ -337,8 +324,7 @@ class RingChangeChecker:
                 continue
             self._record_violation(
                 f"reads switch with layout {self.latest.version}, but too few owners have "
-                f"{write.id} of {format_file_id(write.file)}, acknowledged at "
-                f"{write.ended_at:.3f} by {write.coordinator}. The owners are "
+                f"{write.acked_label} by {write.coordinator}. The owners are "
                 f"{', '.join(owners)}, and {', '.join(holding_owners) or 'nobody'} has it"
             )
 
@@ -371,7 +357,7 @@ class RingChangeChecker:
         registry.hint_checks.handle_departure(member)
         registry.arrivals.forget_drive(member)
         registry.fragment_checks.handle_departure(member, mirror, is_excused=is_excused)
-        rows = dict.fromkeys((*mirror.records, *mirror.fallback_records))
+        rows = mirror.rows()
         if is_excused:
             self.live_checks.removed_at[member] = world.schedule.now
             for row in rows:
@@ -385,11 +371,8 @@ class RingChangeChecker:
                 dot = (row, version.actor, version.counter)
                 if write is None or write.outcome != "acked" or registry.find_holders(dot):
                     continue
-                if write not in causality.required_writes(
-                    self.live_checks.history.writes_by_file.get(write.file, [])
-                ):
-                    continue
-                if registry.losses.was_lost(row, {version.actor: version.counter}):
+                writes = self.live_checks.history.writes_by_file.get(write.file, [])
+                if write not in causality.required_writes(writes) or registry.losses.is_lost(dot):
                     continue
                 self._record_violation(
                     f"{member} has left, but {write.id} of {registry.describe_row(row)}, "
@@ -424,12 +407,8 @@ class RingChangeChecker:
         if any(layout.role(owner) == "leaving" for owner in owners):
             owners = [owner for owner in (*owners, *pending_owners) if owner not in layout.removed]
         for owner in owners:
-            mirror = registry.mirrors.get(owner)
-            owner_record = (
-                mirror.merged_record(row).merge(mirror.intact_record(row))
-                if mirror is not None
-                else EMPTY
-            )
+            mirror = registry.mirrors.get(owner, DriveShadowCopy())
+            owner_record = mirror.merged_record(row).merge(mirror.intact_record(row))
             if not covers(owner_record.context, old_record.context):
                 return False
         return True

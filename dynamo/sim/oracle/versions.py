@@ -14,14 +14,11 @@ class VersionListingChecker(FinalCheckerBase):
     def check(self) -> None:
         """List each file's versions, and check that listing and all earlier ones."""
         nodes = self.world.running()
-        versioned_buckets = {
-            bucket
-            for bucket, settings in LINEARIZABLE_BUCKETS.items()
-            if settings.versioning == "Enabled"
+        buckets = {
+            n for n, bucket in LINEARIZABLE_BUCKETS.items() if bucket.versioning == "Enabled"
         }
-        for number, file in enumerate(
-            sorted(file for file in self.history.writes_by_file if file[0] in versioned_buckets)
-        ):
+        files = sorted(file for file in self.history.writes_by_file if file[0] in buckets)
+        for number, file in enumerate(files):
             node = nodes[number % len(nodes)]
             final_listing = self.world.schedule.wait(self.clients.list_versions(node, file))
             if final_listing is None:
@@ -70,13 +67,8 @@ class VersionListingChecker(FinalCheckerBase):
             elif write.id in self.registry.losses.lost_writes:
                 self.live_checks.exemptions["disk lost"] += 1
             else:
-                message = (
-                    f"{write.id} of {format_file_id(write.file)}, acknowledged at "
-                    f"{write.ended_at:.3f}"
-                )
-                self.record_violation(
-                    "I23", f"{message}, is not among the versions at {listing.started_at:.3f}"
-                )
+                message = f"is not among the versions at {listing.started_at:.3f}"
+                self.record_violation("I23", f"{write.acked_label}, {message}")
 
     def _check_no_extra_versions(self, listing: VersionListing) -> None:
         """Check for duplicate versions from one attempt (I11), and for resurrected ones (I3)."""
@@ -87,7 +79,7 @@ class VersionListingChecker(FinalCheckerBase):
                     "I2", f"Nobody wrote a version of {format_file_id(listing.file)}, ETag {etag}"
                 )
             elif count > write.attempt_count:
-                message = f"{write.id} of {format_file_id(write.file)} has {count} versions"
+                message = f"{write.label} has {count} versions"
                 self.record_violation("I24" if write.is_idempotent_resend else "I11", message)
         for removal in self.history.removals.get(listing.file, ()):
             if removal.is_acked and removal.ended_at < listing.started_at:

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 import attrs
 
 from dynamo.kernel.model.record import Context, Record, Version
-from dynamo.sim.oracle.disk_mirror import DriveShadowCopy, dots_of, knows_dot
+from dynamo.sim.oracle.disk_mirror import DriveShadowCopy, covers, dots_of, knows_dot
 from dynamo.sim.world.history import History
 
 Dot = tuple[bytes, str, int]
@@ -87,10 +87,7 @@ class DataLossTracker:
     def is_lost(self, dot: Dot) -> bool:
         """Return True if this version may have existed only on a drive that lost it."""
         row, actor, counter = dot
-        return any(
-            counter <= lost_context.get(actor, 0)
-            for lost_context in self.lost_contexts.get(row, ())
-        )
+        return self.was_lost(row, {actor: counter})
 
     def is_replaced(self, row: bytes, version: Version) -> bool:
         """Return True if some drive has a record that supersedes this version."""
@@ -109,23 +106,13 @@ class DataLossTracker:
         self._revived_dots.setdefault((node, row), set()).update(
             {*dots_of(new_record)} - {*dots_of(old_record)}
         )
+        records = (mirror.merged_record(row) for mirror in self.mirrors.values())
+        witnesses = [old_record, *(record for record in records if record != new_record)]
         for version in new_record.versions:
-            if knows_dot(old_record, version.actor, version.counter):
-                continue
             write = self.history.by_etag.get(version.etag)
-            peer_records = [
-                m.merged_record(row)
-                for m in self.mirrors.values()
-                if m.merged_record(row) != new_record
-            ]
-            is_remembered = any(
-                knows_dot(record, version.actor, version.counter) for record in peer_records
-            )
-            if (
-                write
-                and not is_remembered
-                and version.counter <= purged_context.get(version.actor, 0)
-            ):
+            is_remembered = any(knows_dot(r, version.actor, version.counter) for r in witnesses)
+            is_purged = version.counter <= purged_context.get(version.actor, 0)
+            if write and is_purged and not is_remembered:
                 self.restored_writes.add(write.id)
 
     def excuse_revived(self, node: str, row: bytes, version: Version) -> bool:
@@ -145,20 +132,14 @@ class DataLossTracker:
         """Record the causal history lost when a record regressed, unless another drive stores
         it."""
         self._record_reinstated(row, old_record)
+        if covers(new_record.context, old_record.context):
+            return
+        records = [new_record, *(mirror.merged_record(row) for mirror in self.mirrors.values())]
         lost_context = {
             actor: counter
             for actor, counter in old_record.context.items()
-            if counter > new_record.context.get(actor, 0)
+            if not any(knows_dot(record, actor, counter) for record in records)
         }
-        if not lost_context:
-            return
-        for mirror in self.mirrors.values():
-            peer_context = mirror.merged_record(row).context
-            lost_context = {
-                actor: counter
-                for actor, counter in lost_context.items()
-                if counter > peer_context.get(actor, 0)
-            }
         if lost_context:
             self.lost_contexts.setdefault(row, []).append(lost_context)
         for version in old_record.versions:
