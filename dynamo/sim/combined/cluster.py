@@ -277,7 +277,7 @@ class OperatedCluster:
         preparation = Preparation(replace(config, cluster=cluster_config), rotated=rotated)
         if is_up := world.start(name, preparation):
             directory.last_node = world.node(name)
-            pins = directory.last_node.kernel.storage.records.pins  # Its defaults predate `sizes`.
+            pins = directory.last_node.records.pins  # Its defaults predate `sizes`.
             pins.retained_max = chunk_pins.RETAINED_MAX
             pins.uploads_max = chunk_pins.UPLOAD_PINS_MAX
         return is_up
@@ -335,11 +335,9 @@ class OperatedCluster:
             return "is missing"
         node = self.world.hosts[name].node
         is_reported = node is not None and node.view.is_disk_failing  # As of the last self-check.
-        return (
-            "fails"
-            if node and is_reported and node.kernel.storage.disk.health.recent_errors
-            else ""
-        )
+        if node and is_reported and node.kernel.storage.disk.health.recent_errors:
+            return "fails"
+        return ""
 
     def _declare_lost(self, name: str) -> None:
         if name in self.members():

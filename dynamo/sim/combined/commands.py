@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import attrs
 import msgspec
 
 from dynamo.kernel.hosts import hosts_of
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.combined.client import EXPIRING_PREFIX, TRANSIENT_PREFIX
-from dynamo.sim.combined.cluster import KEY_SECRET, OperatedCluster
+from dynamo.sim.combined.cluster import KEY_SECRET
 from dynamo.sim.combined.episodes import DISK_SIZES
 from dynamo.sim.combined.faults import StepRunner
 from dynamo.sim.combined.ledger import Ledger, Setting, SettingChange, existence_of
@@ -48,11 +49,10 @@ CLOCK_SPREAD_S = 1.0
 """More than one poll and the difference between two healthy clocks together."""
 
 
+@attrs.define(eq=False, repr=False)
 class CommandRunner(StepRunner):
-    def __init__(self, cluster: OperatedCluster, ledger: Ledger) -> None:
-        super().__init__(cluster)
-        self._ledger = ledger
-        self._key_ids: list[str] = []
+    _ledger: Ledger
+    _key_ids: list[str] = attrs.field(factory=list, init=False)
 
     def run_step(self, step: PlannedFault) -> bool:
         world = self.cluster.world

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import count
 from math import inf
@@ -10,7 +10,7 @@ from math import inf
 import attrs
 
 from dynamo.kernel.hosts import hosts_of
-from dynamo.sim.combined.cluster import DataDirectory, OperatedCluster
+from dynamo.sim.combined.cluster import DataDirectory
 from dynamo.sim.combined.collisions import CollisionWatch, Trial
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.faults import StepRunner
@@ -47,23 +47,16 @@ class _Snapshot:
     held_since: float | None
 
 
+@attrs.define(eq=False, repr=False)
 class DirectoryRunner(StepRunner):
     """Only hosts with one process are unmounted, copied or moved."""
 
-    def __init__(
-        self,
-        cluster: OperatedCluster,
-        ledger: Ledger,
-        checks: DurabilityChecker,
-        collisions: CollisionWatch,
-    ) -> None:
-        super().__init__(cluster)
-        self._ledger = ledger
-        self._checks = checks
-        self._collisions = collisions
-        self._snapshots: dict[str, _Snapshot] = {}
-        self._held_since: float | None = None
-        self._machine_numbers = count(1)
+    _ledger: Ledger
+    _checks: DurabilityChecker
+    _collisions: CollisionWatch
+    _snapshots: dict[str, _Snapshot] = attrs.field(factory=dict, init=False)
+    _held_since: float | None = attrs.field(default=None, init=False)
+    _machine_numbers: Iterator[int] = attrs.field(factory=lambda: count(1), init=False)
 
     def run_step(self, step: PlannedFault) -> bool:
         if step.kind == "restore":
@@ -158,10 +151,8 @@ class DirectoryRunner(StepRunner):
         snapshot = self._snapshots.get(host)
         if snapshot is None or host in cluster.late_volumes or host in cluster.dismissed_hosts:
             return False
-        if (
-            set(snapshot.drives)
-            != set(cluster.world.present_processes(host)) - cluster.lost_members
-        ):
+        members = set(cluster.world.present_processes(host)) - cluster.lost_members
+        if set(snapshot.drives) != members:
             return False
         intact_hosts = set(cluster.active_hosts()) - set(targets) - self._checks.damaged_hosts
         return bool(intact_hosts) or set(snapshot.members) <= set(cluster.members())
@@ -207,7 +198,7 @@ class DirectoryRunner(StepRunner):
     def _replace(self, host: str, step: PlannedFault) -> bool:
         """Give a host's name to an empty machine. The old one starts once more."""
         cluster = self.cluster
-        if not set(cluster.active_hosts()) - {host} - cluster.dismissed_hosts:
+        if not self._has_other_established_host(host):
             return False
         cluster.kill(host)
         old_machine = cluster.world.hosts[host]

@@ -162,9 +162,7 @@ class DurabilityChecker:
         for write in (*self._ledger.writes("stored"), *trial_writes):
             if write.loss_excuse or _survives(write, drives):
                 self.record_check("I26", "")
-            elif self._world.elapsed() - write.damaged_at < CONFIRMATION_S or (
-                write.damaged_at == inf
-            ):
+            elif self._world.elapsed() - write.damaged_at < CONFIRMATION_S:  # Also if it is `inf`.
                 write.loss_excuse = Excuse.CONFIRMED_COPY_LOST
             elif not self._is_being_purged(write):
                 copies = self.inspector.describe_copies(write.number, drives)
@@ -249,7 +247,10 @@ class DurabilityChecker:
         if cause == "fault":
             self.damaged_hosts |= hosts
         if cause in ("fault", "removal"):
-            self._note_lost_drives(members, drives_before, drives)
+            # A fault may also have changed the other disks of a host, or have taken a clone.
+            for drive in drives_before:
+                if drive.member in members or drive not in drives:
+                    self._keys_on_lost_drives |= self.inspector.list_known_files(drive)
         if cause != "corruption":
             for change in self._ledger.changes():
                 change.damaged_hosts |= hosts if since < change.acknowledged_at else set()
@@ -257,17 +258,6 @@ class DurabilityChecker:
             self._assess_damage(write, cause, hosts, drives_before, drives)
         event = "has left with" if cause == "departure" else "was removed without consent, and had"
         self.check_recoverable(f"{', '.join(members)} {event}")
-
-    def _note_lost_drives(
-        self,
-        members: Collection[str],
-        drives_before: Sequence[DriveContents],
-        drives: Sequence[DriveContents],
-    ) -> None:
-        """A fault may also have changed the other disks of a host, or have taken a clone."""
-        for drive in drives_before:
-            if drive.member in members or drive not in drives:
-                self._keys_on_lost_drives |= self.inspector.list_known_files(drive)
 
     def _assess_damage(
         self,

@@ -45,14 +45,15 @@ class StepRunner:
 
     def _select_disk(self, host: str, step: PlannedFault) -> ListedDisk:
         """Return the disk that the step's `amount` selects."""
-        disks = [
-            disk for disk in self.cluster.folders[host].disk_list.disks if disk.state != "lost"
-        ]
+        disks = [d for d in self.cluster.folders[host].disk_list.disks if d.state != "lost"]
         return disks[int(step.amount * len(disks)) % len(disks)]
 
     def _select_member(self, host: str, step: PlannedFault) -> str:
         has_disks = host in self.cluster.folders
         return member_name(host, self._select_disk(host, step).index) if has_disks else host
+
+    def _has_other_established_host(self, host: str) -> bool:
+        return bool(set(self.cluster.active_hosts()) - {host} - self.cluster.dismissed_hosts)
 
     def _step_rng(self, step: PlannedFault) -> Random:
         return Random(f"{self.cluster.world.seed}:step:{step.at}")
@@ -225,6 +226,3 @@ class FaultRunner(StepRunner):
         if is_possible := self._has_other_established_host(host):
             self.cluster.erase(self._select_member(host, step), "fault")
         return is_possible
-
-    def _has_other_established_host(self, host: str) -> bool:
-        return bool(set(self.cluster.active_hosts()) - {host} - self.cluster.dismissed_hosts)

@@ -37,9 +37,7 @@ class OverwriteRunner(StepRunner):
         acknowledgments = self.cluster.world.schedule.wait(gatherResults(outcomes))
         if writes:
             new_file = self.ledger.add_file(writes[0].file.bucket)
-            self.cluster.world.schedule.wait(
-                Deferred.fromCoroutine(self._check_new_file(host, new_file))
-            )
+            self.cluster.world.schedule.wait(self._check_new_file(host, new_file))
         return any(acknowledgments)
 
     async def _check_new_file(self, host: str, file: ClientFile) -> None:

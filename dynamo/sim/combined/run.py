@@ -89,49 +89,42 @@ class CombinedRun:
         self._rng = Random(f"{plan.seed}:pace")
         self._ledger = ledger = Ledger(plan.operator_buckets)
         self._cluster = cluster = OperatedCluster(world, plan.chunk_bytes)
-        self._client = FileClient(cluster, ledger, plan)
-        self._checks = DurabilityChecker(cluster, ledger, tally, plan)
-        self._collisions = CollisionWatch(cluster, ledger, self._checks)
-        self._mover = MoveClient(cluster, ledger, self._checks, plan)
-        self._deleter = BulkDeleteClient(cluster, ledger, self._checks, plan)
-        self._clients = self._client, self._mover, self._deleter
+        self._client = client = FileClient(cluster, ledger, plan)
+        self._checks = checks = DurabilityChecker(cluster, ledger, tally, plan)
+        self._collisions = collisions = CollisionWatch(cluster, ledger, checks)
+        self._mover = MoveClient(cluster, ledger, checks, plan)
+        self._deleter = BulkDeleteClient(cluster, ledger, checks, plan)
+        self._clients = client, self._mover, self._deleter
         self._commands = commands.CommandRunner(cluster, ledger)
         self._faults = faults.FaultRunner(cluster)
         runners = {
             faults.KINDS: self._faults,
             commands.KINDS: self._commands,
-            directories.KINDS: directories.DirectoryRunner(
-                cluster, ledger, self._checks, self._collisions
-            ),
-            diagnosis.KINDS: diagnosis.DiagnosisRunner(self._commands, ledger, self._checks),
-            overwrites.KINDS: overwrites.OverwriteRunner(
-                cluster, ledger, self._client, self._checks
-            ),
-            mistakes.KINDS: mistakes.MistakeRunner(cluster, ledger, self._client, self._checks),
+            directories.KINDS: directories.DirectoryRunner(cluster, ledger, checks, collisions),
+            diagnosis.KINDS: diagnosis.DiagnosisRunner(self._commands, ledger, checks),
+            overwrites.KINDS: overwrites.OverwriteRunner(cluster, ledger, client, checks),
+            mistakes.KINDS: mistakes.MistakeRunner(cluster, ledger, client, checks),
         }
         self._runners = {kind: runner for kinds, runner in runners.items() for kind in kinds}
-        self._final_check = FinalCheck(cluster, ledger, self._client, self._checks)
+        self._final_check = FinalCheck(cluster, ledger, client, checks)
         self._operator = SimulatedOperator(
-            cluster, ledger, self._client, self._checks, self._commands, self._collisions
+            cluster, ledger, client, checks, self._commands, collisions
         )
         self._overlaps = OverlapRecorder()
         self._step_counts: Counter[str] = Counter()
         self._has_workload = True
 
     def outcome(self) -> Outcome:
-        with self._checks.journal_gaps.watching():
-            return self._run()
-
-    def _run(self) -> Outcome:
-        self._cluster.start()
-        self._checks.start()
-        self._collisions.start()
-        if is_ready := self._prepare():
-            self._run_steps()
-        faults_ended_at = self._world.elapsed()
         operator = self._operator
-        if is_ready and operator.finish_changes(self._check_report) and operator.await_health():
-            self._check_result()
+        with self._checks.journal_gaps.watching():
+            self._cluster.start()
+            self._checks.start()
+            self._collisions.start()
+            if is_ready := self._prepare():
+                self._run_steps()
+            faults_ended_at = self._world.elapsed()
+            if is_ready and operator.finish_changes(self._check_report) and operator.await_health():
+                self._check_result()
         return Outcome(
             seed=self._plan.seed,
             size=len(self._world.present_nodes()),

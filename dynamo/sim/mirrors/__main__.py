@@ -18,11 +18,8 @@ def main() -> int:
     parser.add_argument("--seed", type=int, help="run only this seed, and show each step")
     options = parser.parse_args()
     node_logs.silence_logs()
-    seeds = (
-        range(options.start, options.start + options.seeds)
-        if options.seed is None
-        else [options.seed]
-    )
+    batch = range(options.start, options.start + options.seeds)
+    seeds = batch if options.seed is None else [options.seed]
     failures = 0
     event_counts = Counter[str]()
     for seed in seeds:

@@ -350,12 +350,8 @@ class MirrorScenario:
                 if (state := source.mirror_status())["state"] != "current"
             ]
             for source in () if discrepancies else sources:
-                differences = source.run_mirror_action("verify", {"depth": "content"})[
-                    "differences"
-                ]
-                discrepancies.extend(
-                    difference for difference in differences if difference["difference"] != "extra"
-                )
+                report = source.run_mirror_action("verify", {"depth": "content"})
+                discrepancies.extend(d for d in report["differences"] if d["difference"] != "extra")
             return not discrepancies
 
         try:

@@ -101,14 +101,12 @@ class MirrorSite:
             headers.append((b"x-amz-copy-source", copy_source.encode()))
         request = request_bytes(method.encode(), path.encode(), headers, body)
         address = self.world.address(coordinator or self.names[0], port)
-        response = self.world.schedule.wait(
-            self._client.send(address, request, timeout_s=TIMEOUT_S)
-        )
-        return (
-            self.request(method, path, body, coordinator=coordinator, copy_source=copy_source)
-            if response.stale
-            else response
-        )
+        while True:
+            response = self.world.schedule.wait(
+                self._client.send(address, request, timeout_s=TIMEOUT_S)
+            )
+            if not response.stale:
+                return response
 
     def request_with_retries(self, method: str, path: str, body: bytes = b"") -> Response:
         """Retry a request until it succeeds or returns 404."""
@@ -131,18 +129,14 @@ class MirrorSite:
     def list_versions(self, prefix: str = "") -> list[tuple[str, str, str]]:
         """Return the key, the id and the ETag of all versions. Delete markers have no ETag."""
         response = self.request_with_retries("GET", f"/{BUCKET}?versions&prefix={quote(prefix)}")
-        entries = (
-            element
-            for element in parse_xml_tree(response.body)
-            if element.tag in ("Version", "DeleteMarker")
-        )
         return [
             (
                 element.findtext("Key", ""),
                 element.findtext("VersionId", ""),
                 element.findtext("ETag", "").strip('"'),
             )
-            for element in entries
+            for element in parse_xml_tree(response.body)
+            if element.tag in ("Version", "DeleteMarker")
         ]
 
     def etags(self) -> set[str]:
