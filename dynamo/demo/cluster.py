@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
 from blake3 import blake3
-from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
@@ -16,6 +16,7 @@ from dynamo.demo.client import DemoClient
 from dynamo.demo.processes import LauncherConnection, NodeProcess
 from dynamo.demo.samples import GALAXY, draw_large_sample_svg, object_path
 from dynamo.errors import NoSuchMember, OperationRefused
+from dynamo.runtime.outcomes import gather_results
 
 QUERY_TIMEOUT_S = 2.0
 """The timeout of a membership query."""
@@ -153,10 +154,7 @@ class DemoCluster:
             node_files.delete_data(node.config)
             node_files.delete_generated_config(node.conf)
         live_nodes = [node for node in self.nodes if node.is_alive]
-        stops = [
-            Deferred.fromCoroutine(self.launcher.stop(self._reactor, node)) for node in live_nodes
-        ]
-        await gatherResults(stops)
+        await gather_results(self.launcher.stop(self._reactor, node) for node in live_nodes)
 
     def kill_all(self) -> None:
         for node in self.nodes:

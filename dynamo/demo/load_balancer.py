@@ -119,12 +119,10 @@ class ClientConnection(Protocol):
         if self._head is None:
             self._receive_head(data)
         elif self._upstream is not None:
-            if self._retry_buffer is not None:
-                self._retry_buffer = (
-                    self._retry_buffer + data
-                    if len(self._retry_buffer) <= RETRY_BYTES_MAX
-                    else None
-                )
+            if self._retry_buffer is not None and len(self._retry_buffer) <= RETRY_BYTES_MAX:
+                self._retry_buffer += data
+            else:
+                self._retry_buffer = None
             self._upstream.transport.write(data)
 
     def readConnectionLost(self) -> None:
@@ -256,15 +254,10 @@ class ClientConnection(Protocol):
 
     def _set_abort_timeout(self, seconds: float | None) -> None:
         """Abort the connection after `seconds`. None cancels the timeout."""
-        if self._timer is not None:
+        if self._timer is not None and self._timer.active():
             self._timer.cancel()
-            self._timer = None
         if seconds is not None:
-            self._timer = self._balancer.reactor.callLater(seconds, self._expire)
-
-    def _expire(self) -> None:
-        self._timer = None
-        self.transport.abortConnection()
+            self._timer = self._balancer.reactor.callLater(seconds, self.transport.abortConnection)
 
 
 class _UpstreamConnection(Protocol):

@@ -53,19 +53,12 @@ def _initial_configurations() -> list[Path]:
         return paths
     seeds = [Address("127.0.0.1", 7000 + number) for number in range(1, INITIAL_NODES + 1)]
     cluster = {"name": "demo", "seeds": [str(seed) for seed in seeds]}
-    return [
-        _write_config(
-            Path(FOLDER),
-            f"n{number}",
-            {
-                "api": Address("127.0.0.1", 8000 + number),
-                "cluster": seed,
-                "s3": Address("127.0.0.1", 9000 + number),
-            },
-            cluster=cluster,
-        )
-        for number, seed in enumerate(seeds, 1)
-    ]
+    paths = []
+    for number, seed in enumerate(seeds, 1):
+        api, s3 = (Address("127.0.0.1", port + number) for port in (8000, 9000))
+        listen = {"api": api, "cluster": seed, "s3": s3}
+        paths.append(_write_config(Path(FOLDER), f"n{number}", listen, cluster=cluster))
+    return paths
 
 
 def load_node(path: str) -> Config:
