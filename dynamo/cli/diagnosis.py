@@ -6,15 +6,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Iterator, Sequence
 
 from dynamo.text.phrases import format_count, format_names
-
-Json = Mapping[str, Any]
-
-OUTAGE_CODES = ("quorum_lost", "partitions_unreadable", "buckets_unavailable")
-"""The problems that say which requests fail."""
+from dynamo.text.problem_reports import OUTAGE_CODES, Json
 
 _WAITING_CODES = ("tombstones_wait", "freeing_waits", "coding_waits")
 _EFFECT_CODES = ("zone_away", "copies_missing", "fragments_missing", *_WAITING_CODES)

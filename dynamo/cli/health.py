@@ -12,7 +12,7 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from dynamo.cli.diagnosis import OUTAGE_CODES, describe_tolerance, merge_outage_problems
+from dynamo.cli.diagnosis import describe_tolerance, merge_outage_problems
 from dynamo.cli.verdict import fetch_readiness, fetch_verdict
 from dynamo.cli_support.roster import describe_absence, is_in_ring
 from dynamo.cli_support.session import Session
@@ -27,13 +27,19 @@ from dynamo.text.phrases import (
     iso_to_epoch_seconds,
     render_duration,
     render_names,
+    render_with_verb,
 )
-from dynamo.text.problem_reports import rank_severity
+from dynamo.text.problem_reports import OUTAGE_CODES, rank_severity
 
 Json = Mapping[str, Any]
 
 _EXIT_STATUSES = {"bad": EXIT_CRITICAL, "warn": EXIT_WARNING}
 _DISK_STATES = {"away": "is down", "joining": "is being filled", "leaving": "is being removed"}
+_ACTIVITIES = {
+    "joining": "joining",
+    "leaving": "leaving",
+    "regrouping": "changing the number of processes",
+}
 
 DISK_STATES = {"disk_hangs": "disk hung", "disk_fails": "disk failing", "disk_full": "disk full"}
 """State labels by problem code, for a node whose only disk is faulty."""
@@ -184,7 +190,7 @@ def check_cluster(
         readiness = fetch_readiness(session, members)
         if readiness.obstacle:
             return WaitState(response, escape_control_chars(readiness.obstacle))
-        redundancy = fetch_redundancy(session.client())
+        redundancy = session.client().get_json_or_none("/v1/redundancy")  # Older releases lack it.
         fragment_work = describe_pending_fragments(fetch_codes(session.client()))
     except Failure as failure:
         return WaitState(response, failure.message)
@@ -225,12 +231,6 @@ def describe_hold(client: NodeClient) -> list[str]:
     return [f"{hold['says']} {hold['means']}" for hold in holds]
 
 
-def fetch_redundancy(client: NodeClient) -> Json | None:
-    """Return `/v1/redundancy`, or None if the node runs a release without it."""
-    response = client.request("GET", "/v1/redundancy", accept=(404,))
-    return response.json() if response.status == 200 else None
-
-
 def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ()) -> list[str]:
     """List the reasons why it is not yet safe to restart another node.
 
@@ -251,13 +251,10 @@ def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ())
     rejecting_nodes = [name for name in down_nodes if name in cluster.get("mismatched", ())]
     reasons = [describe_absence(cluster, name) for name in rejecting_nodes]
     if names := [name for name in down_nodes if name not in rejecting_nodes]:
-        reasons.append(f"{render_names(names)} {'is' if len(names) == 1 else 'are'} down.")
+        reasons.append(f"{render_with_verb(names)} down.")
     if down_processes:
-        is_single = len(down_processes) == 1
-        reasons.append(
-            f"The process{'' if is_single else 'es'} {render_names(down_processes)} "
-            f"{'is' if is_single else 'are'} down."
-        )
+        noun = "process" if len(down_processes) == 1 else "processes"
+        reasons.append(f"The {noun} {render_with_verb(down_processes)} down.")
     evicted = cluster.get("evicted", ())
     evicted_disks = set()
     for node, disk in list_disks(member for member in members if member["name"] not in down_nodes):
@@ -269,10 +266,8 @@ def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ())
     if recovery := describe_recovery(cluster):
         reasons.append(recovery)
     if hints := sum(hint_counts.values()):
-        verb = "holds" if len(hint_holders) == 1 else "hold"
-        reasons.append(
-            f"{render_names(hint_holders)} {verb} {format_count(hints, 'hint')} for other nodes."
-        )
+        subject = render_with_verb(hint_holders, "holds", "hold")
+        reasons.append(f"{subject} {format_count(hints, 'hint')} for other nodes.")
     joining = [p["name"] for m in members for p in processes_of(m) if _is_joining(p)]
     if change := cluster.get("change"):
         reasons.append(describe_ring_change(change))
@@ -296,8 +291,7 @@ def describe_paused_transfers(cluster: Json) -> str:
 def describe_recovery(cluster: Json) -> str:
     """Return a sentence about the nodes that are recovering lost data, or ""."""
     names = [m["name"] for m in cluster["members"] if is_in_ring(m) and m.get("refill")]
-    verb = "is" if len(names) == 1 else "are"
-    return f"{render_names(names)} {verb} still recovering lost data." if names else ""
+    return f"{render_with_verb(names)} still recovering lost data." if names else ""
 
 
 def _describe_joiners(names: list[str], evicted: Container[str]) -> str:
@@ -309,21 +303,11 @@ def _describe_joiners(names: list[str], evicted: Container[str]) -> str:
 
 def describe_ring_change(change: Json) -> str:
     """Describe a ring change in progress."""
-    joining = change.get("joining") or ()
-    leaving = change.get("leaving") or ()
-    clauses = (
-        [f"{render_names(joining)} {'is' if len(joining) == 1 else 'are'} joining"]
-        if joining
-        else []
-    )
-    clauses += (
-        [f"{render_names(leaving)} {'is' if len(leaving) == 1 else 'are'} leaving"]
-        if leaving
-        else []
-    )
-    if regrouping := change.get("regrouping"):
-        verb = "is" if len(regrouping) == 1 else "are"
-        clauses.append(f"{render_names(regrouping)} {verb} changing the number of processes")
+    clauses = [
+        f"{render_with_verb(names)} {activity}"
+        for field, activity in _ACTIVITIES.items()
+        if (names := change.get(field))
+    ]
     text = " and ".join(clauses) or "The ring is changing"
     partitions_left = change.get("partitions_left")
     seconds_left = change.get("seconds_left")

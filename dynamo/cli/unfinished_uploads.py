@@ -32,7 +32,5 @@ def find_uploads(client: NodeClient, path: StoredPath) -> Iterator[Upload]:
 
 def measure_upload(client: NodeClient, upload: Upload) -> int | None:
     """Return the size of the stored parts, or None if they cannot be listed."""
-    response = client.request("GET", upload.url, accept=(403, 404))
-    return (
-        sum(part["size"] for part in response.json()["parts"]) if response.status == 200 else None
-    )
+    listing = client.get_json_or_none(upload.url, (403, 404))
+    return None if listing is None else sum(part["size"] for part in listing["parts"])

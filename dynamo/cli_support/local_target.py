@@ -240,14 +240,10 @@ def _translate_disk_errors() -> Iterator[None]:
     except BrokenPipeError:
         raise
     except OSError as error:
-        raise _disk_failure(error) from None
-
-
-def _disk_failure(error: OSError) -> Failure:
-    if error.errno in _PATH_CONFLICT_ERRNOS:
-        return Failure(_PATH_CONFLICT)
-    ends_all = error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS)
-    return Failure(f"The file cannot be written: {error.strerror}.", ends_all=ends_all)
+        if error.errno in _PATH_CONFLICT_ERRNOS:
+            raise Failure(_PATH_CONFLICT) from None
+        ends_all = error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS)
+        raise Failure(f"The file cannot be written: {error.strerror}.", ends_all=ends_all) from None
 
 
 @contextmanager

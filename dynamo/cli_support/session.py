@@ -141,11 +141,7 @@ def with_cluster(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     return run_with_session
 
 
-def with_yes_option(subcommand: Callable[..., Any]) -> Callable[..., Any]:
-    """Add --yes to a subcommand."""
-    return click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")(
-        subcommand
-    )
+with_yes_option = click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
 
 
 def warn(warning: str) -> None:

@@ -1,9 +1,8 @@
 """The Python client (docs/reference/python-client.md). Commands use it too.
 
 library, results                     `Client`, and what it returns and raises
-request_headers, bucket_properties   its arguments
+request_headers                      its arguments
 reads, open_file                     `stat` and `get`, and the file object of `open`
-put_content                          the `data` and `length` of `put`
 derived_metadata                     what an update must not carry over
 node_client, attempts, node_list     retries and failover
 known_members                        the members to which requests may fail over

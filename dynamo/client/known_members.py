@@ -34,15 +34,17 @@ class CachedCluster(NamedTuple):
     """Tells clusters of the same name apart. Older releases report none."""
 
 
+def locate_user_file(xdg_variable: str, default_folder: str, name: str) -> str | None:
+    """Return a file's path in an XDG base directory, or None if the user has no home directory."""
+    folder = os.environ.get(xdg_variable, "")
+    if not os.path.isabs(folder):
+        folder = os.path.join(os.path.expanduser("~"), default_folder)
+    return os.path.join(folder, "dynamo", name) if os.path.isabs(folder) else None
+
+
 def member_cache_file() -> str | None:
     """Return the path of the member cache, or None if the user has no home directory."""
-    state_dir = os.environ.get("XDG_STATE_HOME", "")
-    if not os.path.isabs(state_dir):
-        home = os.path.expanduser("~")
-        if not os.path.isabs(home):
-            return None
-        state_dir = os.path.join(home, ".local", "state")
-    return os.path.join(state_dir, "dynamo", "members.json")
+    return locate_user_file("XDG_STATE_HOME", ".local/state", "members.json")
 
 
 class MemberCache:

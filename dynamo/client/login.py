@@ -20,6 +20,7 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from dynamo.client.failure import EXIT_USAGE, Failure
+from dynamo.client.known_members import locate_user_file
 from dynamo.client.node_list import is_loopback
 from dynamo.runtime.atomic_file import replace_file
 from dynamo.runtime.paths import exists
@@ -131,13 +132,7 @@ def _tls_context(ca: str, cluster_ca: str) -> SSLContext:
 
 def login_file() -> str | None:
     """Return the path of the login file, or None if the user has no home directory."""
-    folder = os.environ.get("XDG_CONFIG_HOME", "")
-    if not os.path.isabs(folder):
-        home = os.path.expanduser("~")
-        if not os.path.isabs(home):
-            return None
-        folder = os.path.join(home, ".config")
-    return os.path.join(folder, "dynamo", "login.json")
+    return locate_user_file("XDG_CONFIG_HOME", ".config", "login.json")
 
 
 def read_login() -> Login:
@@ -185,7 +180,7 @@ def effective_login(node: str) -> Login:
         node,
         read_env_credential("DYNAMO_KEY"),
         read_env_credential("DYNAMO_ADMIN_TOKEN"),
-        _read_optional_ca(os.environ.get("DYNAMO_CA", "")),
+        read_ca(ca_path) if (ca_path := os.environ.get("DYNAMO_CA")) else "",
     )
     stored_login = read_login()
     is_verified = stored_login.ca and urlsplit(node).scheme == "https"
@@ -226,10 +221,6 @@ def read_piped_line() -> str:
         with suppress(ValueError):
             return decode_text(data).strip()
     raise Failure("The standard input is not UTF-8. Pass only the secret.", EXIT_USAGE)
-
-
-def _read_optional_ca(path: str) -> str:
-    return read_ca(path) if path else ""
 
 
 def read_ca(path: str) -> str:

@@ -90,24 +90,22 @@ def explain_outage(
 def _explain_handshake(address: str, error: BaseException, advice: ErrorAdvice) -> str:
     if not isinstance(error, SSLCertVerificationError):
         http_url = address.replace("https://", "http://")
-        message = f"{address} does not use TLS. A node without a certificate is at {http_url}."
-    elif error.verify_code in HOST_NAME_ERRORS:
-        message = (
+        return f"{address} does not use TLS. A node without a certificate is at {http_url}."
+    if error.verify_code in HOST_NAME_ERRORS:
+        return (
             f"The certificate of {address} is for another host name. Use the address in the "
             "node's advertise.api, or add this name to its advertise.names."
         )
-    elif error.verify_code in VALIDITY_ERRORS:
-        message = (
+    if error.verify_code in VALIDITY_ERRORS:
+        return (
             f"The certificate of {address} has expired or is not valid yet. Check the clocks of "
             "both machines. If they are right, renew the certificate."
         )
-    else:
-        message = (
-            f"The certificate of {address} is not trusted. If the node generated it, "
-            f"{advice.trust.format(node=address)} with the file secrets/ca.pem from its "
-            f"data directory. OpenSSL reports {error.reason}."
-        )
-    return message
+    return (
+        f"The certificate of {address} is not trusted. If the node generated it, "
+        f"{advice.trust.format(node=address)} with the file secrets/ca.pem from its "
+        f"data directory. OpenSSL reports {error.reason}."
+    )
 
 
 def _describe_cause(error: BaseException) -> str:

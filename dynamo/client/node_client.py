@@ -178,6 +178,11 @@ class NodeClient:
             raise failure if repeat else _add_unknown_outcome_note(failure)
         return response
 
+    def get_json_or_none(self, path: str, accept: tuple[int, ...] = (404,)) -> Any:
+        """Return the JSON of a GET, or None if the status is an error that is in `accept`."""
+        response = self.request("GET", path, accept=accept)
+        return response.json() if response.status == 200 else None
+
     def fetch_cluster(self) -> NodeAnswer:
         """Fetch `/v1/cluster`, and cache its members for failover."""
         self.nodes.needs_members = False

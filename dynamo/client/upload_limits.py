@@ -76,10 +76,7 @@ class UploadLimits(NamedTuple):
 
 
 def fetch_limits(client: NodeClient) -> UploadLimits:
-    response = client.request("GET", "/v1/limits", accept=(401, 403, 404, 405))
-    if response.status != 200:
-        return UploadLimits()
-    limits = response.json()
+    limits = client.get_json_or_none("/v1/limits", (401, 403, 404, 405)) or {}
     return UploadLimits(**{name: limits[name] for name in UploadLimits._fields if name in limits})
 
 

@@ -25,7 +25,7 @@ class ParseCache(Generic[T]):
     def __init__(self, parse: Callable[..., T]) -> None:
         self._parse = parse
         self.results = BoundedMap[tuple[str, ...], T](
-            CHARS_MAX, lambda texts, _: _entry_cost(texts)
+            CHARS_MAX, lambda texts, _: ENTRY_CHARS + sum(map(len, texts))
         )
 
     def __call__(self, *texts: str) -> T:
@@ -33,7 +33,3 @@ class ParseCache(Generic[T]):
         if parsed is None:
             parsed = self.results[texts] = self._parse(*texts)
         return parsed
-
-
-def _entry_cost(texts: tuple[str, ...]) -> int:
-    return ENTRY_CHARS + sum(map(len, texts))

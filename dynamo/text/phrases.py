@@ -110,9 +110,8 @@ def render_local_time(iso: str | None, now: float, *, with_seconds: bool = False
     day = "today" if local_time.date() == today.date() else f"{local_time:%Y-%m-%d}"
     is_ambiguous = local_time.replace(fold=0).timestamp() != local_time.replace(fold=1).timestamp()
     zone = f"{local_time.astimezone():%z}" if is_ambiguous else ""  # Ambiguous at the end of DST.
-    return (
-        f"{day} {local_time:%H:%M:%S}{zone}" if with_seconds else f"{day} {local_time:%H:%M}{zone}"
-    )
+    clock = f"{local_time:%H:%M:%S}" if with_seconds else f"{local_time:%H:%M}"
+    return f"{day} {clock}{zone}"
 
 
 def iso_to_epoch_seconds(iso: str | None) -> float | None:
@@ -148,6 +147,11 @@ def render_names(all_names: Sequence[str], limit: int = 12) -> str:
     if len(all_names) > limit:
         words.append(f"{len(all_names) - limit:,} more")
     return _join_words(words)
+
+
+def render_with_verb(names: Sequence[str], singular: str = "is", plural: str = "are") -> str:
+    """Return names with the verb that agrees with them, such as "n1 is" or "n1 and n2 are"."""
+    return f"{render_names(names)} {singular if len(names) == 1 else plural}"
 
 
 def escape_control_chars(text: str) -> str:

@@ -15,6 +15,9 @@ Json = Mapping[str, Any]
 
 HEALTH_UNKNOWN = "health_unknown"
 
+OUTAGE_CODES = ("quorum_lost", "partitions_unreadable", "buckets_unavailable")
+"""The problems that say which requests fail."""
+
 REDUNDANCY_CODES = ("redundancy_degraded", "redundancy_unknown")
 
 SURVEY_CODES = (

@@ -29,7 +29,7 @@ from dynamo.cli_support.session import (
 from dynamo.cli_support.terminal import print_table, print_text
 from dynamo.client.failure import Failure
 from dynamo.client.network_errors import NetworkError
-from dynamo.client.node_client import NodeAnswer, NodeClient, quote_segment
+from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.features.erasure_coding import cli_output as codes
 from dynamo.features.lifecycle.retention import list_earlier_expiries
 from dynamo.features.merge_conflicts.command import settle
@@ -47,12 +47,12 @@ from dynamo.text.phrases import (
     render_number,
     render_size,
 )
+from dynamo.text.quantities import DAY_S
 
-PROPERTIES = ("n", "r", "w", "conflicts", "quorum", "public", "max_bytes")
 QUORUM_PROPERTIES = ("n", "r", "w", "conflicts", "quorum")
 """The properties that decide how many nodes a request needs."""
 
-DAY_S = 24 * 60 * 60
+PROPERTIES = (*QUORUM_PROPERTIES, "public", "max_bytes")
 
 DEFAULT = "default"
 """The option value that resets a property to the cluster default."""
@@ -61,75 +61,71 @@ UNSET = (DEFAULT, "no", "none")
 """The option values that clear a property."""
 
 
-def with_property_options(subcommand: Callable[..., Any]) -> Callable[..., Any]:
-    """Add an option for each bucket property to a subcommand."""
-    for option in (
-        click.option(
-            "--max",
-            "max_bytes",
-            type=SIZE.or_keyword("none"),
-            metavar="SIZE",
-            help="Quota for the total size of all files, such as 100GB. `none` removes it.",
-        ),
-        click.option(
-            "--public",
-            type=click.Choice(["no", "read", "list"], case_sensitive=False),
-            help="Allow anonymous clients to read the files (read), or to read and list them "
-            "(list).",
-        ),
-        click.option(
-            "--quorum",
-            type=click.Choice(["sloppy", "strict", DEFAULT], case_sensitive=False),
-            help="Whether fallback nodes may stand in for owners that are down (sloppy) or not "
-            "(strict).",
-        ),
-        click.option(
-            "--conflicts",
-            type=click.Choice(["siblings", "latest"], case_sensitive=False),
-            help="Keep concurrent writes as siblings, or let the last write win (latest).",
-        ),
-        click.option(
-            "--w",
-            type=COUNT.or_keyword("quorum", DEFAULT),
-            metavar="COUNT",
-            help="Write quorum: the number of replicas that must acknowledge a write, `quorum` "
-            "or `default`.",
-        ),
-        click.option(
-            "--r",
-            type=COUNT.or_keyword("quorum", DEFAULT),
-            metavar="COUNT",
-            help="Read quorum: the number of replicas that must respond to a read, `quorum` or "
-            "`default`.",
-        ),
-        click.option(
-            "--n",
-            type=COUNT.or_keyword(DEFAULT),
-            metavar="COUNT",
-            help="Replication factor. `default` selects the cluster's setting.",
-        ),
-    ):
-        subcommand = option(subcommand)
-    return subcommand
+_BUCKET_OPTIONS = (
+    codes.with_code_options,
+    click.option(
+        "--keep-old",
+        type=DAYS.or_keyword("always"),
+        metavar="TIME",
+        help="Retention period of old versions after they are replaced or deleted, such as "
+        "30d. `always` keeps them.",
+    ),
+    click.option(
+        "--versioning",
+        type=click.Choice(["on", "off", "paused"], case_sensitive=False),
+        help="Keep the old version when a file is replaced or deleted. `off` and `paused` "
+        "leave existing old versions in place.",
+    ),
+    click.option(
+        "--max",
+        "max_bytes",
+        type=SIZE.or_keyword("none"),
+        metavar="SIZE",
+        help="Quota for the total size of all files, such as 100GB. `none` removes it.",
+    ),
+    click.option(
+        "--public",
+        type=click.Choice(["no", "read", "list"], case_sensitive=False),
+        help="Allow anonymous clients to read the files (read), or to read and list them (list).",
+    ),
+    click.option(
+        "--quorum",
+        type=click.Choice(["sloppy", "strict", DEFAULT], case_sensitive=False),
+        help="Whether fallback nodes may stand in for owners that are down (sloppy) or not "
+        "(strict).",
+    ),
+    click.option(
+        "--conflicts",
+        type=click.Choice(["siblings", "latest"], case_sensitive=False),
+        help="Keep concurrent writes as siblings, or let the last write win (latest).",
+    ),
+    click.option(
+        "--w",
+        type=COUNT.or_keyword("quorum", DEFAULT),
+        metavar="COUNT",
+        help="Write quorum: the number of replicas that must acknowledge a write, `quorum` "
+        "or `default`.",
+    ),
+    click.option(
+        "--r",
+        type=COUNT.or_keyword("quorum", DEFAULT),
+        metavar="COUNT",
+        help="Read quorum: the number of replicas that must respond to a read, `quorum` or "
+        "`default`.",
+    ),
+    click.option(
+        "--n",
+        type=COUNT.or_keyword(DEFAULT),
+        metavar="COUNT",
+        help="Replication factor. `default` selects the cluster's setting.",
+    ),
+)
+"""The help shows these in reverse order."""
 
 
-def with_versioning_options(subcommand: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the versioning options to a subcommand."""
-    for option in (
-        click.option(
-            "--keep-old",
-            type=DAYS.or_keyword("always"),
-            metavar="TIME",
-            help="Retention period of old versions after they are replaced or deleted, such as "
-            "30d. `always` keeps them.",
-        ),
-        click.option(
-            "--versioning",
-            type=click.Choice(["on", "off", "paused"], case_sensitive=False),
-            help="Keep the old version when a file is replaced or deleted. `off` and `paused` "
-            "leave existing old versions in place.",
-        ),
-    ):
+def with_bucket_options(subcommand: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options for a bucket's properties, versioning and erasure coding to a subcommand."""
+    for option in _BUCKET_OPTIONS:
         subcommand = option(subcommand)
     return subcommand
 
@@ -150,9 +146,7 @@ command.add_command(settle)
     help="Create the bucket as S3's CreateBucket does: the last write wins, and quorums are "
     "strict. Conditional writes need this.",
 )
-@with_property_options
-@with_versioning_options
-@codes.with_code_options
+@with_bucket_options
 @with_cluster
 def make_bucket(session: Session, name: str, s3: bool, **properties: Any) -> None:
     """Create a bucket. For S3 applications, add --s3."""
@@ -182,7 +176,8 @@ def make_bucket(session: Session, name: str, s3: bool, **properties: Any) -> Non
         partial_outcome = (
             f"{message} Erasure coding is not enabled; use `dynamo bucket set` to enable it."
         )
-        message = _append_code_summary(message, codes.set_code(client, path, code, partial_outcome))
+        status = codes.set_code(client, path, code, partial_outcome).json()
+        message = _append_code_summary(message, status)
     session.report_result(response, message)
 
 
@@ -196,9 +191,7 @@ def _check_s3_options(name: str, properties: dict[str, Any]) -> None:
 
 @command.command("set")
 @click.argument("name", type=STORED_PATH)
-@with_property_options
-@with_versioning_options
-@codes.with_code_options
+@with_bucket_options
 @with_yes_option
 @with_cluster
 def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> None:
@@ -237,14 +230,13 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
         partial_outcome = (
             "All settings except erasure coding were updated." if changes or settings else ""
         )
-        message = _append_code_summary(
-            message, response := codes.set_code(client, path, code, partial_outcome)
-        )
+        response = codes.set_code(client, path, code, partial_outcome)
+        message = _append_code_summary(message, response.json())
     elif "n" in changes:
         # The replication factor affects the fault tolerance of erasure-coded files.
-        code_response = client.request("GET", f"{path}/code", accept=(403, 404))
-        if code_response.status == 200 and code_response.json()["code"] != "off":
-            message = _append_code_summary(message, code_response)
+        status = client.get_json_or_none(f"{path}/code", (403, 404))
+        if status and status["code"] != "off":
+            message = _append_code_summary(message, status)
     session.report_result(response, message)
     if not changes.keys().isdisjoint(QUORUM_PROPERTIES):
         _warn_if_unavailable(session, name.removesuffix("/"))
@@ -278,10 +270,8 @@ def _warn_if_unavailable(session: Session, name: str) -> None:
         )
 
 
-def _append_code_summary(message: str, code_response: NodeAnswer) -> str:
-    return "\n".join(
-        [message, *map(escape_control_chars, codes.describe_coding_status(code_response.json()))]
-    )
+def _append_code_summary(message: str, status: Any) -> str:
+    return "\n".join([message, *map(escape_control_chars, codes.describe_coding_status(status))])
 
 
 @command.command("show")
@@ -300,8 +290,7 @@ def show_bucket(session: Session, name: str) -> None:
         return
     if settings_response.status == 403:
         settings = fetch_settings(client, path, "readable", is_needed=False)
-    code_response = client.request("GET", f"{path}/code", accept=(404,))
-    code = code_response.json() if code_response.status == 200 else None
+    code = client.get_json_or_none(f"{path}/code")
     rows = [
         ("files", _mark_approximate(bucket, render_number(bucket.get("objects")))),
         ("size", _mark_approximate(bucket, render_size(bucket.get("bytes")))),
@@ -363,10 +352,8 @@ def remove_bucket(session: Session, name: str, purge: bool, yes: bool) -> None:
     response = client.request("DELETE", path, {"purge": "true"} if purge else {}, accept=(404,))
     if response.status != 404:
         session.report_result(response, "")
-    retained_buckets = (
-        deleted_buckets.fetch_deleted(client, name) if sys.stderr.isatty() and not purge else []
-    )
-    if retained_buckets:
+    shows_undo = sys.stderr.isatty() and not purge
+    if shows_undo and (retained_buckets := deleted_buckets.fetch_deleted(client, name)):
         expiry = render_local_time(retained_buckets[0]["expires"], session.timing.wall())
         undo_command = f"dynamo bucket undelete {escape_control_chars(shlex.quote(name))}"
         click.echo(f"The data is kept until {expiry}. `{undo_command}` restores it.", err=True)

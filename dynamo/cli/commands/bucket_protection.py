@@ -89,7 +89,7 @@ def _describe_lock(settings: Json) -> str:
 
 def _change_lock(client: NodeClient, name: str, settings: Json, change: Json, *, yes: bool) -> Any:
     """Preview a change, ask about what cannot be undone, and return the changed settings."""
-    path = _bucket_route(name, "settings")
+    path = f"{_bucket_path(name)}/settings"
     try:
         preview = _preview_lock(client, path, change)
     except Failure as failure:
@@ -131,12 +131,12 @@ def policy(session: Session, name: str, file: BinaryIO | None, remove: bool) -> 
     if file is not None and remove:
         raise click.UsageError("Give either FILE or --remove.")
     client = session.client()
-    path = _bucket_route(name, "settings")
+    path = _bucket_path(name)
     if file is None and not remove:
-        _print_policy(fetch_settings(client, _bucket_path(name), "policy"), as_json=session.as_json)
+        _print_policy(fetch_settings(client, path, "policy"), as_json=session.as_json)
         return
     text = None if file is None else read_policy_file(file)
-    response = client.request("PUT", path, body={"policy": text})
+    response = client.request("PUT", f"{path}/settings", body={"policy": text})
     session.report_result(response, f"The policy is {'removed' if remove else 'set'}.")
     print_warnings(response)
     if not remove:
@@ -187,13 +187,14 @@ def cors(session: Session, name: str, origins: tuple[str, ...], upload: bool, re
         "exposed": ["ETag", "Accept-Ranges", "Content-Range", "Content-Disposition"],
     }
     client = session.client()
-    rules = [] if remove else fetch_settings(client, _bucket_path(name), "cors").get("cors")
+    path = _bucket_path(name)
+    rules = [] if remove else fetch_settings(client, path, "cors").get("cors")
     if rules is None:
         raise _older_release_failure("show CORS rules, except through S3")
     if origins and new_rule not in rules:
         rules.append(new_rule)
     if origins or remove:
-        print_warnings(client.request("PUT", _bucket_route(name, "settings"), body={"cors": rules}))
+        print_warnings(client.request("PUT", f"{path}/settings", body={"cors": rules}))
     if session.as_json:
         click.echo(json.dumps({"cors": rules}))
     elif not rules:
@@ -222,7 +223,7 @@ def access(session: Session, name: str) -> None:
     `dynamo key check` decides a single request, with values for its conditions.
     """
     try:
-        response = session.client().request("GET", _bucket_route(name, "access"))
+        response = session.client().request("GET", f"{_bucket_path(name)}/access")
     except Failure as failure:
         if failure.code != "no_such_route":
             raise
@@ -242,10 +243,6 @@ def access(session: Session, name: str) -> None:
 
 def _bucket_path(name: str) -> str:
     return f"/v1/buckets/{quote_segment(name)}"
-
-
-def _bucket_route(name: str, route: str) -> str:
-    return f"{_bucket_path(name)}/{route}"
 
 
 def _older_release_failure(activity: str) -> Failure:

@@ -23,6 +23,7 @@ from dynamo.text.phrases import (
     render_duration,
     render_names,
     render_size,
+    render_with_verb,
 )
 from dynamo.text.quantities import read_number
 
@@ -238,12 +239,8 @@ def _fetch_plan(client: NodeClient, action: str, hosts: Sequence[str]) -> Json:
 def _describe_plan(action: str, hosts: Sequence[str], plan: Json) -> str:
     name = render_names(hosts)
     notes = map(escape_control_chars, [*plan.get("notes", ()), *plan_warnings(plan, len(hosts))])
-    return "\n".join(
-        [
-            f"{_describe_moves(action, name, plan)} {_describe_redundancy(action, name, plan)}",
-            *notes,
-        ]
-    )
+    summary = f"{_describe_moves(action, name, plan)} {_describe_redundancy(action, name, plan)}"
+    return "\n".join([summary, *notes])
 
 
 def plan_warnings(plan: Json, host_count: int = 1) -> list[str]:
@@ -270,8 +267,8 @@ def _describe_moves(action: str, name: str, plan: Json) -> str:
             f"{escape_control_chars(name)} receives {moved_size} from {nodes} in about {duration}."
         )
     if action in ("leave", "remove"):
-        verb = "takes" if len(targets) == 1 else "take"
-        return f"{render_names(targets)} {verb} over {moved_size} in about {duration}."
+        receivers = render_with_verb(targets, "takes", "take")
+        return f"{receivers} over {moved_size} in about {duration}."
     return f"{moved_size} will move in about {duration}."
 
 
@@ -299,7 +296,7 @@ def _follow_departure(
     session: Session, hosts: Sequence[str], advice: str, *, is_handover: bool = False
 ) -> None:
     """Show progress until these nodes have left the ring. Raise `Failure` if that is blocked."""
-    subject = f"{render_names(hosts)} {'has' if len(hosts) == 1 else 'have'}"
+    subject = render_with_verb(hosts, "has", "have")
     client = session.client()
     partitions_total = 0
     stuck_polls = 0

@@ -62,10 +62,8 @@ def _explain_refusal(member: Json, cluster: Json) -> str:
 
 def _fetch_shared_settings(client: NodeClient, cluster: Json) -> Json:
     """Return `/v1/cluster/settings`. For an older release, `withheld` is None."""
-    response = client.request("GET", "/v1/cluster/settings", accept=(404,))
-    if response.status == 200:
-        settings: Json = response.json()
-        return settings
+    if settings := client.get_json_or_none("/v1/cluster/settings"):
+        return dict(settings)
     values = {"access": "keys"} if cluster.get("access") == "keys" else {}
     return {"values": values, "withheld": None}
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from email.utils import parsedate_to_datetime
 from typing import Any
@@ -14,6 +14,7 @@ from dynamo.cli.deleted_buckets import fetch_deleted, print_deleted
 from dynamo.cli.health import (
     DISK_STATES,
     SLOW_STATES,
+    Json,
     describe_recovery,
     describe_ring_change,
     diagnose,
@@ -37,8 +38,8 @@ from dynamo.text.phrases import (
     escape_control_chars,
     format_count,
     render_latency,
-    render_names,
     render_number,
+    render_with_verb,
 )
 from dynamo.text.problem_reports import HEALTH_UNKNOWN, MAINTENANCE_PREFIXES, REDUNDANCY_CODES
 
@@ -61,6 +62,7 @@ _EXPLAINED_CODES = ("quorum_lost", "disk_full", "disk_fills")
 _CAVEAT_CODES = (*REDUNDANCY_CODES, HEALTH_UNKNOWN)
 """Even as notes, these keep the cluster from being called healthy."""
 
+_UNKNOWN_STATES = {HEALTH_UNKNOWN: "unknown"}
 _FAULT_STATES = {"directory_outdated": "outdated", "cluster_secret_wrong": "wrong secret"}
 
 _CUT_OFF_STATES = {
@@ -104,10 +106,10 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     # A frozen member delays each of these requests. Older releases lack some of the routes.
     calls: list[Callable[[], Any]] = [
         lambda: diagnose(session, client, cluster),
-        lambda: client.request("GET", "/v1/deliveries", accept=(404,)),
+        lambda: client.get_json_or_none("/v1/deliveries"),
         lambda: fetch_codes(client, with_savings=True),
         lambda: fetch_deleted(client),
-        lambda: client.request("GET", "/v1/room", accept=(404,)),
+        lambda: client.get_json_or_none("/v1/room"),
     ]
     health, *contents = run_calls(calls)
     diagnosis = health.result()
@@ -138,44 +140,37 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
 
 def _print_contents(cluster: Any, outcomes: Sequence[Any], now: float, everybody: bool) -> None:
     deliveries, codes, deleted_buckets, capacity = outcomes
-    delivery_response = deliveries.result()
-    if delivery_response.status == 200:
-        print_deliveries(delivery_response.json()["deliveries"], now, everything=everybody)
+    if report := deliveries.result():
+        print_deliveries(report["deliveries"], now, everything=everybody)
     print_codes(codes.result(), show_all=everybody)
     print_deleted(deleted_buckets.result(), now, everything=everybody)
     if "last_backup" in cluster:  # Releases before 0.5 do not record it.
         print_text(describe_last_backup(cluster["last_backup"]))
-    capacity_response = capacity.result()
-    for line in capacity_lines(capacity_response.json()) if capacity_response.status == 200 else ():
-        print_text(line)
+    if room := capacity.result():
+        for line in capacity_lines(room):
+            print_text(line)
+
+
+def _label_nodes(problems: Iterable[Any], labels: Mapping[str, str]) -> dict[str, str]:
+    """Return the state of each node that has a problem whose code is in `labels`."""
+    return {p["about"]: labels[p["code"]] for p in problems if p["code"] in labels}
 
 
 def _find_degraded_states(members: list[Any], problems: list[Any]) -> dict[str, str]:
     """Return the state to show for each node that is unknown, slow or faulty."""
-    slow_states = {p["about"]: SLOW_STATES[p["code"]] for p in problems if p["code"] in SLOW_STATES}
+    healthy_nodes = {member["name"] for member in members if state_label(member) == "healthy"}
     single_disk_nodes = {member["name"] for member in members if not member.get("disks")}
-    disk_problems = (
-        p for p in problems if p["code"] in DISK_STATES and p["about"] in single_disk_nodes
-    )
-    fault_states = {
-        p["about"]: _FAULT_STATES[p["code"]] for p in problems if p["code"] in _FAULT_STATES
-    }
-    fault_states |= {
+    expired_states = {
         p["about"]: "certificate expired"
         for p in problems
         if p["code"].endswith("certificate_ends") and p["severity"] == "bad"
     }
-    healthy_nodes = {member["name"] for member in members if state_label(member) == "healthy"}
-    unknown_states = {
-        p["about"]: "unknown"
-        for p in problems
-        if p["code"] == HEALTH_UNKNOWN and p["about"] in healthy_nodes
-    }
     return (
-        unknown_states
-        | slow_states
-        | fault_states
-        | {p["about"]: DISK_STATES[p["code"]] for p in disk_problems}
+        _label_nodes((p for p in problems if p["about"] in healthy_nodes), _UNKNOWN_STATES)
+        | _label_nodes(problems, SLOW_STATES)
+        | _label_nodes(problems, _FAULT_STATES)
+        | expired_states
+        | _label_nodes((p for p in problems if p["about"] in single_disk_nodes), DISK_STATES)
     )
 
 
@@ -186,9 +181,7 @@ def _find_excluded_states(
     degraded_states: Mapping[str, str],
 ) -> dict[str, str]:
     """Return the state to show for each node that is evicted, or cut off from the queried one."""
-    causes = {
-        p["about"]: _CUT_OFF_STATES[p["code"]] for p in problems if p["code"] in _CUT_OFF_STATES
-    }
+    causes = _label_nodes(problems, _CUT_OFF_STATES)
     if cluster["node"] in causes:
         return {member["name"]: "unknown" for member in members} | causes
     states = dict(causes)
@@ -226,11 +219,10 @@ def _print_nodes(
     slow or failing nodes."""
     states = {m["name"]: state_label(m, downtimes.get(m["name"])) for m in members}
     states |= {name: state for name, state in degraded_states.items() if name not in downtimes}
-    healthy_members = [member for member in members if states[member["name"]] == "healthy"]
+    healthy_names = [member["name"] for member in members if states[member["name"]] == "healthy"]
     # Healthy nodes are listed next to a slow one, so that latencies can be compared.
     hides_healthy = not show_all and (
-        len(healthy_members) > ROWS_MAX
-        or (len(healthy_members) < len(members) and not degraded_states)
+        len(healthy_names) > ROWS_MAX or (len(healthy_names) < len(members) and not degraded_states)
     )
     has_processes = any("processes" in member for member in members)
     rows = []
@@ -238,30 +230,16 @@ def _print_nodes(
     for member in members:
         if not hides_healthy or states[member["name"]] != "healthy":
             process_count = (str(len(processes_of(member))),) * has_processes
-            rows.append(
-                _format_row(member, states[member["name"]])
-                + process_count
-                + _format_latencies(member, latency_columns)
-            )
+            rows.append(_format_row(member, states[member["name"]], process_count, latency_columns))
         for process in processes_of(member) if with_processes and "processes" in member else ():
             # The zone and the disk are those of the node.
             process_row = {**process, "name": f"  {process['name']}", "zone": "", "disk": None}
-            rows.append(
-                (
-                    *_format_row(process_row, state_label(process)),
-                    "",
-                    *_format_latencies(process, latency_columns),
-                )
-            )
+            rows.append(_format_row(process_row, state_label(process), ("",), latency_columns))
     if rows:
         header = COLUMNS + ("PROCESSES",) * has_processes + tuple(latency_columns)
         print_table(header, rows, right="DISK REPLICAS HINTS PING SYNC P99 PROCESSES")
-    if hides_healthy and healthy_members:
-        verb = "is" if len(healthy_members) == 1 else "are"
-        print_text(
-            f"{render_names([m['name'] for m in healthy_members])} {verb} healthy (--all "
-            "lists all nodes)"
-        )
+    if hides_healthy and healthy_names:
+        print_text(f"{render_with_verb(healthy_names)} healthy (--all lists all nodes)")
 
 
 def _print_disks(
@@ -279,7 +257,9 @@ def _print_disks(
         )
 
 
-def _format_row(member: Mapping[str, Any], state: str) -> tuple[str, ...]:
+def _format_row(
+    member: Json, state: str, process_cells: Sequence[str], latency_columns: Mapping[str, str]
+) -> tuple[str, ...]:
     disk = member.get("disk")
     usage = f"{100 - 100 * disk['free'] / disk['size']:.0f} %" if disk and disk["size"] else MISSING
     return (
@@ -290,11 +270,9 @@ def _format_row(member: Mapping[str, Any], state: str) -> tuple[str, ...]:
         render_number(member.get("objects")),
         render_number(member["hints"]) if member.get("hints") else MISSING,
         member.get("version") or MISSING,
+        *process_cells,
+        *(render_latency(member.get(field)) for field in latency_columns.values()),
     )
-
-
-def _format_latencies(member: Mapping[str, Any], columns: Mapping[str, str]) -> tuple[str, ...]:
-    return tuple(render_latency(member.get(field)) for field in columns.values())
 
 
 def _print_advice(

@@ -15,7 +15,7 @@ from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_
 from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.newer_routes import explain_old_node
-from dynamo.text.phrases import MISSING, format_count, render_local_time, render_names, render_size
+from dynamo.text.phrases import format_count, render_local_time, render_names, render_size
 
 
 @click.group(cls=AliasGroup)
@@ -42,8 +42,7 @@ def list_uploads(session: Session, place: str) -> None:
             click.echo(json.dumps(upload.file._asdict() | details))
         else:
             started = render_local_time(upload.started, session.timing.wall())
-            stored = MISSING if size is None else render_size(size)
-            rows.append((str(upload.file), started, stored, upload.id))
+            rows.append((str(upload.file), started, render_size(size), upload.id))
     if rows:
         print_table(("FILE", "STARTED", "STORED", "ID"), rows, right="STORED", wrapped="FILE")
     elif not session.as_json:

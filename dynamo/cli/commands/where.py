@@ -12,8 +12,15 @@ from dynamo.cli_support.session import Session, with_cluster
 from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_CRITICAL, EXIT_NOT_FOUND, EXIT_TEMPFAIL, Failure
 from dynamo.client.node_client import quote_segment
+from dynamo.client.paths import StoredPath
 from dynamo.features.erasure_coding.cli_output import print_fragments
-from dynamo.text.phrases import format_count, render_local_time, render_names, render_size
+from dynamo.text.phrases import (
+    format_count,
+    render_local_time,
+    render_names,
+    render_size,
+    render_with_verb,
+)
 
 Json = Mapping[str, Any]
 
@@ -46,7 +53,7 @@ def command(session: Session, file: str) -> None:
             f"{path} was deleted." if is_deleted else f"There is no {path}.", EXIT_NOT_FOUND
         )
     if not session.as_json:
-        _print_placement(session, path.bucket, path.key, placement)
+        _print_placement(session, path, placement)
     if placement.get("state") == "lost":
         raise Failure(
             f"{path} is lost: too few intact replicas or fragments are left. Run `dynamo doctor` "
@@ -55,11 +62,10 @@ def command(session: Session, file: str) -> None:
         )
 
 
-def _print_placement(session: Session, bucket: str, key: str, placement: Json) -> None:
-    path = f"/v1/buckets/{quote_segment(bucket)}/fragments/{quote_segment(key)}"
+def _print_placement(session: Session, path: StoredPath, placement: Json) -> None:
     # 404: an older release without the route. 503: no owner is reachable.
-    response = session.client().request("GET", path, accept=(404, 503))
-    large_versions = response.json()["versions"] if response.status == 200 else []
+    fragments = session.client().get_json_or_none(path.route_url("fragments"), (404, 503))
+    large_versions = fragments["versions"] if fragments else []
     _print_replica_table(placement, large_versions, session.timing.wall())
     print_fragments(large_versions)
     if placement.get("state") in ("degraded", "unavailable"):
@@ -82,7 +88,7 @@ def _print_replica_table(placement: Json, large_versions: Sequence[Json], now: f
         if fragment["k"] == 1 and fragment["state"] in ("there", "moving", "damaged")
     )
     replicas_by_name = {replica["name"]: replica for replica in replicas}
-    newest_at = max(_last_modified(replica) for replica in replicas if replica["versions"])
+    newest_at = max(version["modified"] for replica in replicas for version in replica["versions"])
     rows = []
     for position, name in enumerate([*owners, *(set(replicas_by_name) - set(owners))], 1):
         replica = replicas_by_name.get(name, {"liveness": "dead", "versions": [], "hint_for": []})
@@ -93,8 +99,7 @@ def _print_replica_table(placement: Json, large_versions: Sequence[Json], now: f
             state = "damaged"
         hint_holders = [holder["name"] for holder in replicas if name in holder["hint_for"]]
         if hint_holders:
-            verb = "keeps" if len(hint_holders) == 1 else "keep"
-            details = f"{render_names(hint_holders)} {verb} a hint for it"
+            details = f"{render_with_verb(hint_holders, 'keeps', 'keep')} a hint for it"
         rows.append((str(position) if name in owners else "+", name, state, details))
     print_table(("REPLICA", "NODE", "STATE", "FILE"), rows)
 
@@ -112,7 +117,3 @@ def _describe_replica(replica: Json, newest_at: str, now: float) -> tuple[str, s
     if len(versions) > 1:
         return f"has {format_count(len(versions), 'sibling')}", details
     return "has it" if versions[0]["modified"] >= newest_at else "stale", details
-
-
-def _last_modified(replica: Json) -> str:
-    return max(str(version["modified"]) for version in replica["versions"])

@@ -46,8 +46,7 @@ class TargetFiles:
     @cached_property
     def bucket(self) -> dict[str, Any]:
         """The properties of the bucket, or none if the key may not see them."""
-        response = self._client.request("GET", self._scope.bucket_url, accept=(401, 403))
-        return dict(response.json()) if response.status == 200 else {}
+        return self._client.get_json_or_none(self._scope.bucket_url, (401, 403)) or {}
 
     @cached_property
     def may_have_siblings(self) -> bool:

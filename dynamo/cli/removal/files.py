@@ -166,10 +166,10 @@ def _cut(keys: Iterator[str], size: int) -> Iterator[list[str]]:
 
 def describe_affected_mirrors(client: NodeClient, folder: StoredPath) -> str:
     """Return a prompt suffix that lists the mirrors to which the deletes would propagate."""
-    response = client.request("GET", "/v1/mirrors", accept=(401, 403, 404))
+    listing = client.get_json_or_none("/v1/mirrors", (401, 403, 404))
     urls = {
         mirror["url"]
-        for mirror in (response.json()["mirrors"] if response.status == 200 else ())
+        for mirror in (listing["mirrors"] if listing else ())
         if mirror["bucket"] == folder.bucket and mirror["enabled"] and mirror["url"]
         if mirror["deletes"] or mirror.get("markers")
         if mirror["prefix"].startswith(folder.key) or folder.key.startswith(mirror["prefix"])

@@ -13,7 +13,12 @@ from dynamo.cli.rollout.rules import HealthReport, Statuses
 from dynamo.cli.rollout.waiting import Waiter
 from dynamo.client.failure import EXIT_TEMPFAIL, Failure
 from dynamo.client.node_client import Timing
-from dynamo.text.phrases import escape_control_chars, render_duration, render_names
+from dynamo.text.phrases import (
+    escape_control_chars,
+    render_duration,
+    render_names,
+    render_with_verb,
+)
 
 POD_TIMEOUT_S = 3600.0
 """The timeout for replacing one pod."""
@@ -196,8 +201,7 @@ class Rollout:
 
 def _describe_wait(unready_pods: Sequence[Pod], health: HealthReport, statuses: Statuses) -> str:
     names = [pod.name for pod in unready_pods]
-    verb = "is" if len(names) == 1 else "are"
-    sentences = [health.wait_reason or f"{render_names(names)} {verb} not ready."]
+    sentences = [health.wait_reason or f"{render_with_verb(names)} not ready."]
     if health.cluster is None:
         sentences += [f"{name} reports {s.problem}." for name, s in statuses.items() if s.problem]
     if pending_pod := next((pod for pod in unready_pods if pod.scheduling_error), None):

@@ -24,6 +24,13 @@ _IS_UP = 1
 """SIOCGIFFLAGS, SIOCGIFADDR and IFF_UP of Linux."""
 
 
+address_option = click.option(
+    "--address",
+    metavar="HOST",
+    help="The address at which other machines reach this one. Detected automatically by default.",
+)
+
+
 def check_address(text: str) -> str:
     """Return the host in the option --address. Raise `click.UsageError` if it has a port."""
     address = text.strip("[]")
@@ -73,11 +80,8 @@ def _source_address(destination: tuple[str, int]) -> str:
     except (OSError, OverflowError, UnicodeError):
         return ""
     # A link-local IPv6 address is unusable without an interface name.
-    return (
-        ""
-        if ":" in source_address and ipaddress.ip_address(source_address).is_link_local
-        else source_address
-    )
+    is_unusable = ":" in source_address and ipaddress.ip_address(source_address).is_link_local
+    return "" if is_unusable else source_address
 
 
 def _interface_addresses() -> Iterator[str]:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from dynamo.cli.setup.address import check_address, choose_address
+from dynamo.cli.setup.address import address_option, check_address, choose_address
 from dynamo.cli.setup.local_node import (
     CONF_HELP,
     SECRET_VARIABLE,
@@ -41,11 +41,7 @@ KEYS_TIMEOUT_S = 30.0
 
 
 @click.command()
-@click.option(
-    "--address",
-    metavar="HOST",
-    help="The address at which other machines reach this one. Detected automatically by default.",
-)
+@address_option
 @click.option(
     "--conf",
     "confs",

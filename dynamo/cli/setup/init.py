@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from dynamo.cli.setup.address import (
+    address_option,
     check_address,
     choose_address,
     format_host_port,
@@ -60,11 +61,7 @@ FILE_HEADER = "# `dynamo init` has written this. All other settings have their d
     help="The cluster name, which cannot be changed later. By default a name such as "
     "amber-harbour is generated.",
 )
-@click.option(
-    "--address",
-    metavar="HOST",
-    help="The address at which other machines reach this one. Detected automatically by default.",
-)
+@address_option
 @processes_option
 @click.option(
     "--set",
@@ -237,13 +234,11 @@ def _choose_name_and_secret(config: Config, is_named: bool) -> tuple[str, str]:
     has_config_secret = bool(config.cluster.secret or config.cluster.secret_file)
     secret = "" if has_config_secret else os.environ.get(SECRET_VARIABLE, "").strip()
     is_local = config.listen.cluster.is_loopback
-    seed_cluster_name = discover_name(seeds, "") if not (has_config_secret or secret) else None
+    is_secret_given = has_config_secret or secret
+    seed_cluster_name = None if is_secret_given else discover_name(seeds, "")
+    is_open_cluster = seed_cluster_name and not (is_named and seed_cluster_name != name)
     # A cluster on one machine needs no secret.
-    if (
-        seeds
-        and not (has_config_secret or secret or is_local)
-        and (not seed_cluster_name or (is_named and seed_cluster_name != name))
-    ):
+    if seeds and not (is_secret_given or is_local or is_open_cluster):
         secret = _prompt_for_secret()
     if is_named or any(os.environ.get(variable) for variable in CLUSTER_VARIABLES):
         return name, secret
@@ -257,11 +252,9 @@ def _choose_name_and_secret(config: Config, is_named: bool) -> tuple[str, str]:
     cluster_secret = (exists(folder) and SecretFolder(folder).read("cluster")) or new_secret(
         os.urandom
     )
-    return (
-        (derive_name(cluster_secret), cluster_secret)
-        if isinstance(cluster_secret, str)
-        else (name, "")
-    )
+    if isinstance(cluster_secret, str):
+        return derive_name(cluster_secret), cluster_secret
+    return name, ""
 
 
 def _store_secret(config: Config, secret: str) -> None:

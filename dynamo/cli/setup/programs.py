@@ -28,12 +28,10 @@ def start_command(conf: str) -> str:
     which_path = shutil.which("dynamo")
     if installed_path is None:
         program = [sys.executable, "-m", "dynamo.cli"]
+    elif which_path and os.path.samefile(installed_path, which_path):
+        program = ["dynamo"]
     else:
-        program = [
-            "dynamo"
-            if which_path and os.path.samefile(installed_path, which_path)
-            else installed_path
-        ]
+        program = [installed_path]
     return join([*program, "start", "--conf", os.path.abspath(conf)])
 
 
