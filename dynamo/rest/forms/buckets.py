@@ -8,20 +8,19 @@ import msgspec
 from dynamo.errors import BucketExists, NoSuchBucket, ResultReplaced, TooManyBuckets
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.rest.bucket_editor import BucketEditor
 from dynamo.rest.forms.fields import (
-    MULTIPART,
     Success,
+    describe_form,
     form_response,
     read_form,
     require_bucket_name,
 )
-from dynamo.rest.parameters import IDEMPOTENCY_HEADER, BucketName, read_idempotent_attempt
+from dynamo.rest.parameters import BucketName, read_idempotent_attempt
 from dynamo.rest.permissions import permissions_of
 
 
@@ -36,15 +35,7 @@ class BucketFormRoutes:
     app = ApiRoutes()
 
     @app.route("/create/bucket/", methods=["POST"])
-    @describe(
-        "Forms",
-        needs="handler",
-        balancing="repeat",
-        headers=IDEMPOTENCY_HEADER,
-        body={MULTIPART: _BucketForm},
-        responses={200: Success},
-        errors=(TooManyBuckets, BucketExists, ResultReplaced),
-    )
+    @describe_form(_BucketForm, errors=(TooManyBuckets, BucketExists, ResultReplaced))
     async def create_bucket(self, request: Request) -> HttpResponse:
         """Create a bucket."""
         name = require_bucket_name(await read_form(request), "name")
@@ -55,15 +46,7 @@ class BucketFormRoutes:
         return form_response(Success("Success", host_of(node)))
 
     @app.route("/delete/bucket/", methods=["POST"])
-    @describe(
-        "Forms",
-        needs="handler",
-        balancing="repeat",
-        headers=IDEMPOTENCY_HEADER,
-        body={MULTIPART: _BucketForm},
-        responses={200: Success},
-        errors=(NoSuchBucket, ResultReplaced),
-    )
+    @describe_form(_BucketForm, errors=(NoSuchBucket, ResultReplaced))
     async def remove_bucket(self, request: Request) -> HttpResponse:
         """Delete a bucket with all its files."""
         name = require_bucket_name(await read_form(request), "name")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
 
@@ -11,8 +11,10 @@ from dynamo.errors import BadRequest
 from dynamo.http.errors import JSON, HttpResponse
 from dynamo.http.query import parse_query
 from dynamo.http.request import Request
+from dynamo.http.route_description import Balancing, ParameterTypes, RouteDescription, describe
 from dynamo.kernel.model.names import check_bucket, check_key, decode_text
 from dynamo.rest.forms.multipart import read_fields, reject_v1_options
+from dynamo.rest.parameters import IDEMPOTENCY_HEADER
 from dynamo.rest.write_headers import reject_unsupported_headers
 
 Fields = Mapping[str, bytes]
@@ -27,6 +29,26 @@ class Success(msgspec.Struct):
     status: Literal["Success"]
     node: str
     """The node that coordinated the request."""
+
+
+def describe_form(
+    form: type,
+    response: type = Success,
+    *,
+    balancing: Balancing = "repeat",
+    headers: ParameterTypes = IDEMPOTENCY_HEADER,
+    **details: Any,
+) -> RouteDescription:
+    """Describe a route that takes a form. Its handler must check the client's permission."""
+    return describe(
+        "Forms",
+        needs="handler",
+        balancing=balancing,
+        headers=headers,
+        body={MULTIPART: form},
+        responses={200: response},
+        **details,
+    )
 
 
 async def read_form(request: Request) -> dict[str, bytes]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import ExitStack
+from functools import partial
 from typing import Literal
 
 import attrs
@@ -12,7 +13,7 @@ import msgspec
 from dynamo.errors import FileExists, NoSuchBucket, NoSuchFile, ResultReplaced, TooManyVersions
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import FILE_DELETE, FILE_WRITE, READ_ONLY, describe
+from dynamo.http.route_description import FILE_DELETE, FILE_WRITE, READ_ONLY
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions
@@ -22,16 +23,16 @@ from dynamo.kernel.model.names import encode_key, encode_segment
 from dynamo.kernel.model.record import Context
 from dynamo.rest.contexts import context_token, decode_context_token
 from dynamo.rest.forms.fields import (
-    MULTIPART,
     Fields,
     Success,
+    describe_form,
     form_response,
     read_form,
     require_bucket_and_key,
 )
 from dynamo.rest.forms.upload import read_upload_form
 from dynamo.rest.object_response import Binary
-from dynamo.rest.parameters import IDEMPOTENCY_HEADER, BucketName, FileName, read_idempotent_attempt
+from dynamo.rest.parameters import NO_PARAMETERS, BucketName, FileName, read_idempotent_attempt
 from dynamo.rest.permissions import permissions_of
 from dynamo.rest.siblings import LinkedSibling, siblings_with_urls
 
@@ -83,6 +84,11 @@ class _FoundFileJson(Success):
     contents before an update."""
 
 
+_describe_upload = partial(
+    describe_form, response=_WrittenJson, balancing="stream", unaudited=FILE_WRITE
+)
+
+
 @attrs.define(eq=False)
 class FileFormRoutes:
     coordinator: Coordinator
@@ -90,46 +96,19 @@ class FileFormRoutes:
     app = ApiRoutes()
 
     @app.route("/create/file/", methods=["POST"])
-    @describe(
-        "Forms",
-        needs="handler",
-        balancing="stream",
-        headers=IDEMPOTENCY_HEADER,
-        body={MULTIPART: _CreateForm},
-        responses={200: _WrittenJson},
-        errors=(FileExists, *_WRITE_ERRORS),
-        unaudited=FILE_WRITE,
-    )
+    @_describe_upload(_CreateForm, errors=(FileExists, *_WRITE_ERRORS))
     async def create_file(self, request: Request) -> HttpResponse:
         """Store a file that does not exist yet."""
         return await self._store_file(request, "absent")
 
     @app.route("/update/file/", methods=["POST"])
-    @describe(
-        "Forms",
-        needs="handler",
-        balancing="stream",
-        headers=IDEMPOTENCY_HEADER,
-        body={MULTIPART: _UpdateForm},
-        responses={200: _WrittenJson},
-        errors=(*_WRITE_ERRORS, NoSuchFile),
-        unaudited=FILE_WRITE,
-    )
+    @_describe_upload(_UpdateForm, errors=(*_WRITE_ERRORS, NoSuchFile))
     async def update_file(self, request: Request) -> HttpResponse:
         """Replace a file that exists."""
         return await self._store_file(request, "present")
 
     @app.route("/delete/file/", methods=["POST"])
-    @describe(
-        "Forms",
-        needs="handler",
-        balancing="repeat",
-        headers=IDEMPOTENCY_HEADER,
-        body={MULTIPART: _DeleteForm},
-        responses={200: Success},
-        errors=(*_WRITE_ERRORS, NoSuchFile),
-        unaudited=FILE_DELETE,
-    )
+    @describe_form(_DeleteForm, errors=(*_WRITE_ERRORS, NoSuchFile), unaudited=FILE_DELETE)
     async def delete_file(self, request: Request) -> HttpResponse:
         """Delete a file that exists."""
         fields = await read_form(request)
@@ -153,12 +132,10 @@ class FileFormRoutes:
         return form_response(Success("Success", host_of(write_result.coordinator)))
 
     @app.route("/read/file/", methods=["POST"])
-    @describe(
-        "Forms",
-        needs="handler",
-        balancing="repeat",
-        body={MULTIPART: _FileForm},
-        responses={200: _FoundFileJson},
+    @describe_form(
+        _FileForm,
+        _FoundFileJson,
+        headers=NO_PARAMETERS,
         errors=(NoSuchBucket, NoSuchFile),
         unaudited=READ_ONLY,
     )
@@ -180,10 +157,9 @@ class FileFormRoutes:
             url=f"/file/{encode_segment(bucket)}/{encode_key(key)}",
             context=context_token(self.coordinator, read_result),
             vector_clocks=_format_clocks(read_result.clocks),
-            siblings=siblings_with_urls(bucket, key, siblings)
-            if len(siblings) > 1
-            else msgspec.UNSET,
         )
+        if len(siblings) > 1:
+            content.siblings = siblings_with_urls(bucket, key, siblings)
         return form_response(content)
 
     async def _store_file(
