@@ -25,10 +25,8 @@ def merge_transfer_reports(reports: Mapping[str, TransferReport]) -> RingChangeS
     blocked_hosts = members_by_host(name for name, report in reports.items() if report.why)
     progresses = [report.progress for report in all_reports if report.progress is not None]
     drains = [report.drain for report in all_reports if report.drain is not None]
-    estimates = [progress.seconds_left for progress in progresses] + [
-        drain.seconds_left for drain in drains
-    ]
-    known_estimates = [estimate for estimate in estimates if estimate is not None]
+    estimates = [progress.seconds_left for progress in progresses]
+    estimates += [drain.seconds_left for drain in drains]
     return RingChangeStatus(
         waits_for=tuple(
             max((reports[name].why for name in names), key=len) for names in blocked_hosts.values()
@@ -36,7 +34,7 @@ def merge_transfer_reports(reports: Mapping[str, TransferReport]) -> RingChangeS
         transfers=tuple(move for report in all_reports for move in report.moves),
         partitions_left=sum(progress.partitions_left for progress in progresses),
         bytes=sum(progress.bytes for progress in progresses),
-        seconds_left=max(known_estimates) if known_estimates else None,
+        seconds_left=max((seconds for seconds in estimates if seconds is not None), default=None),
         records_verified=sum(drain.records_verified for drain in drains),
         records_left=sum(drain.records_left for drain in drains),
         restart_reason=max((drain.restart_reason for drain in drains), default=""),

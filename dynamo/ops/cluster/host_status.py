@@ -10,17 +10,19 @@ import attrs
 from dynamo.kernel.hosts import host_of, members_by_host
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.ring.recovery import Progress
+from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.kernel.wire.traffic import TrafficReport
 
 T = TypeVar("T")
+Member = TypeVar("Member", MemberStatus, RingMember)
 
 _LIVENESSES = ("alive", "suspect", "dead", "left")
 _ROLES = ("active", "leaving", "joining")
 """Ring roles by precedence. A host reports the first one that any of its processes has."""
 
 
-def group_by_host(members: Iterable[MemberStatus]) -> dict[str, list[MemberStatus]]:
+def group_by_host(members: Iterable[Member]) -> dict[str, list[Member]]:
     """Return the processes of each host, by name."""
     members_by_name = {member.name: member for member in members}
     return {

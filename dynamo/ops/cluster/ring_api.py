@@ -346,11 +346,9 @@ class RingApi:
         await self._require_votes("cancel" if body.cancel else "leave", [name], body.force)
         ring_changes = self._ring_changes_if_connected(request)
         if body.cancel:
-            return self._respond_started(
-                await self._wait_for_start(ring_changes.cancel_leave()), f"{name} stays in the ring"
-            )
-        return self._respond_started(
-            await self._wait_for_start(ring_changes.leave(force=body.force)),
+            return await self._start(ring_changes.cancel_leave(), f"{name} stays in the ring")
+        return await self._start(
+            ring_changes.leave(force=body.force),
             f"{name} serves until the other members have copied its data, and then leaves the ring",
         )
 
@@ -375,10 +373,8 @@ class RingApi:
                 f'Only if {its} disks are permanently lost, send {{"accept_loss": true}}.',
             )
         await self._require_votes("remove", hosts, body.force)
-        return self._respond_started(
-            await self._wait_for_start(
-                self._ring_changes_if_connected(request).remove(*hosts, force=body.force)
-            ),
+        return await self._start(
+            self._ring_changes_if_connected(request).remove(*hosts, force=body.force),
             f"{names} {leaves} the ring once the other members have re-replicated {its} data",
         )
 
@@ -433,13 +429,13 @@ class RingApi:
         require_client(request.check_client_left)
         return self.ring_changes
 
-    async def _wait_for_start(self, change: Awaitable[Layout]) -> Layout:
-        """Wait until a ring change has started, and return the new layout.
+    async def _start(self, change: Awaitable[Layout], summary: str) -> HttpResponse:
+        """Wait until a ring change has started, and return the response.
 
         If another change is running, raise `OperationRefused` with its status and estimated end.
         """
         try:
-            return await change
+            layout = await change
         except OperationRefused as error:
             if error.code != "change_under_way":
                 raise
@@ -448,8 +444,6 @@ class RingApi:
             raise OperationRefused(
                 error.code, f"{error} {_describe_wait(current_change)}".rstrip()
             ) from None
-
-    def _respond_started(self, layout: Layout, summary: str) -> HttpResponse:
         detail = f"{summary}. GET /v1/cluster shows the progress under `change`."
         node = host_of(self.view.name)
         started_change = _StartedChangeJson("Success", node, layout.version, layout.stage, detail)
@@ -528,12 +522,9 @@ def _describe_wait(change: RingChangeJson | None) -> str:
     """Describe what a ring change is waiting for, and its estimated end."""
     if change is None:
         return ""
-    seconds_left = change.seconds_left
-    estimate = (
-        ""
-        if seconds_left is None
-        else f"The change in progress is expected to finish in {seconds_left:.0f} s."
-    )
+    estimate = ""
+    if change.seconds_left is not None:
+        estimate = f"The change in progress is expected to finish in {change.seconds_left:.0f} s."
     return " ".join([*change.waits_for, estimate]).strip()
 
 
@@ -592,14 +583,9 @@ def _plan_members(
 ) -> tuple[RingMember, ...]:
     if change.kind in ("weight", "zone"):
         _require_not_evicted(layout, change.name)
-    return members_after(change, layout, _joining_member(change.name, members))
-
-
-def _joining_member(name: str, members: Mapping[str, MemberStatus]) -> RingMember:
-    """Return a joining node with the zone and weight that it announced, or the default ones."""
-    member = members.get(name)
-    zone = member.zone if member is not None else NEWCOMER.zone
-    return RingMember(name, zone, member.weight if member is not None else NEWCOMER.weight)
+    # A joining node has the zone and weight that it announced, or the default ones.
+    model = members.get(change.name, NEWCOMER)
+    return members_after(change, layout, RingMember(change.name, model.zone, model.weight))
 
 
 def _replicated_data(

@@ -31,10 +31,7 @@ async def query_all_members(
     timeout_s: float,
 ) -> tuple[dict[str, Reply], list[SilentNode]]:
     """Return the replies by member name, and the members that failed or timed out."""
-    livenesses = {member.name: member.liveness for member in view.members()}
-    live_members = [
-        name for name, liveness in livenesses.items() if liveness in ("alive", "suspect")
-    ]
+    live_members = [m.name for m in view.members() if m.liveness in ("alive", "suspect")]
     replies, errors = await query_members(view, clock, live_members, request, timeout_s)
     missing = sorted({*list_all_members(view), *live_members} - replies.keys())
     reasons = (

@@ -121,12 +121,11 @@ class ClusterStatePublisher:
         stale_names = self._members.keys() - names
         for name in stale_names:
             del self._members[name]
-        for host in (
-            set(map(host_of, stale_names)) - set(map(host_of, names)) if stale_names else ()
-        ):
+        stale_hosts = set(map(host_of, stale_names))
+        for host in stale_hosts - set(map(host_of, names)) if stale_hosts else ():
             del self._hosts[host]
             self.log.remove_state("members", host)
-        return set(map(host_of, stale_names))
+        return stale_hosts
 
     def _query_next_host_stats(self) -> None:
         """Request one host's statistics. The next poll publishes the response."""

@@ -71,7 +71,7 @@ class EventLog:
                 if event.number <= number:
                     break
                 newer_events.append(event)
-        return sorted(newer_events, key=_sequence_number)
+        return sorted(newer_events, key=lambda event: event.number)
 
     def states(self) -> list[Event]:
         """Return the current states in sequence order."""
@@ -87,7 +87,3 @@ class EventLog:
     def _make_event(self, kind: str, data: bytes, occurred_at: float = 0.0) -> Event:
         self.last_number += 1
         return Event(self.last_number, kind, data, occurred_at)
-
-
-def _sequence_number(event: Event) -> int:
-    return event.number

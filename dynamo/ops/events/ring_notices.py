@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from typing import Literal
 
 import attrs
 
 from dynamo.kernel.events import Notice, Notify
-from dynamo.kernel.hosts import host_of, hosts_of, members_by_host
+from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
+from dynamo.ops.cluster.host_status import group_by_host
 from dynamo.text.phrases import format_names, format_seconds, format_size
 
 Rings = tuple[Ring, Ring | None]
@@ -61,7 +62,9 @@ class RingChangeNotifier:
         if layout.birth != old_layout.birth:
             self._settled_members = layout.members
             if layout.version == 1:
-                self._report(cluster_founded_notice(hosts_of(layout.names())))
+                hosts = hosts_of(layout.names())
+                message = f"The cluster was bootstrapped with {format_names(hosts)}."
+                self._report(Notice("founded", hosts[0], message))
         if layout.stage != "going" and layout.members != self._settled_members:
             # This also ends a change whose last steps this node has missed.
             change = self._diff_members(layout.members)
@@ -81,15 +84,16 @@ class RingChangeNotifier:
                 ring_changing_notice(self._diff_members(layout.second_members), self._moved_bytes)
             )
         elif layout.stage == "steady" and self._started_at is not None:
-            self._report(ring_change_cancelled_notice(host_of(layout.names()[0])))
+            node = host_of(layout.names()[0])
+            self._report(Notice("cancelled", node, "The ring change was cancelled."))
             self._started_at = None
             self._moved_replicas = 0
             self._moved_bytes = 0.0
 
     def _diff_members(self, members: Iterable[RingMember]) -> MembersChange:
         """Compare the given members with the membership after the last completed ring change."""
-        old_hosts = _group_by_host(self._settled_members)
-        new_hosts = _group_by_host(members)
+        old_hosts = group_by_host(self._settled_members)
+        new_hosts = group_by_host(members)
         departed_hosts = sorted(old_hosts.keys() - new_hosts.keys())
         changed_hosts = sorted(
             n for n in new_hosts.keys() & old_hosts.keys() if new_hosts[n] != old_hosts[n]
@@ -168,11 +172,6 @@ _CHANGES = (
 """Notice templates (kind, singular, plural) for the start and end of each type of ring change."""
 
 
-def cluster_founded_notice(names: Sequence[str]) -> Notice:
-    """Return the notice that these nodes bootstrapped a new cluster."""
-    return Notice("founded", names[0], f"The cluster was bootstrapped with {format_names(names)}.")
-
-
 def ring_changing_notice(change: MembersChange, size: float) -> Notice:
     """Return the notice for the start of a ring change that moves about `size` bytes."""
     kind, node, message = _describe_change(change, 0)
@@ -189,10 +188,6 @@ def ring_changed(change: MembersChange, size: float, duration_s: float | None) -
     return Notice(kind, node, message)
 
 
-def ring_change_cancelled_notice(node: str) -> Notice:
-    return Notice("cancelled", node, "The ring change was cancelled.")
-
-
 def _describe_change(change: MembersChange, phase: Literal[0, 1]) -> tuple[str, str, str]:
     """Return the event type, the first affected node and the message for a ring change notice."""
     notices = []
@@ -202,14 +197,6 @@ def _describe_change(change: MembersChange, phase: Literal[0, 1]) -> tuple[str, 
             message = f"{format_names(names)} {singular if len(names) == 1 else plural}."
             notices.append((kind, names[0], message))
     return notices[0][0], notices[0][1], " ".join(message for _, _, message in notices)
-
-
-def _group_by_host(members: Iterable[RingMember]) -> dict[str, list[RingMember]]:
-    members_by_name = {member.name: member for member in members}
-    return {
-        host: [members_by_name[name] for name in names]
-        for host, names in members_by_host(members_by_name).items()
-    }
 
 
 def _count_moved_replicas(old_ring: Ring, new_ring: Ring | None) -> int:

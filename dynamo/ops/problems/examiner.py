@@ -36,7 +36,7 @@ from dynamo.ops.cluster.roster import (
     list_rejecting_seeds,
     list_unproven_hosts,
 )
-from dynamo.ops.problems.collision_problems import list_collision_problems
+from dynamo.ops.problems.identity_problems import list_collision_problems
 from dynamo.ops.problems.rules.cluster_rules import serving_problems
 from dynamo.ops.problems.rules.disk_rules import is_low_on_space
 from dynamo.ops.problems.rules.snapshot import (
@@ -140,7 +140,7 @@ class HealthSnapshotter:
             peers=tuple(self._snapshot_peers()),
             speed=self.speed.report,
             paused=self._background.runner.paused,
-            change_waits=tuple(self._check_ring_change()),
+            change_waits=self._check_ring_change(),
             change_needs=tuple(self._view.layouts.missing_members()),
             next_hosts=tuple(members_by_host(member.name for member in next_members)),
             is_recovering=not self._view.identity.node_state.has_all_data,
@@ -383,7 +383,7 @@ class HealthSnapshotter:
             "where replicas are stored"
         )
 
-    def _check_ring_change(self) -> Iterable[str]:
+    def _check_ring_change(self) -> tuple[str, ...]:
         if self._view.layout.stage == "steady":
             self._condition_since.pop("change", None)
             return ()
@@ -398,9 +398,8 @@ class HealthSnapshotter:
         reason = " ".join(
             dict.fromkeys(wait_reasons if is_down else (*wait_reasons, *progress.waits_for))
         )
-        return filter(
-            None, (self._debounce("change", reason, CHECK_INTERVAL_S if is_blocked else BLOCKED_S),)
-        )
+        threshold_s = CHECK_INTERVAL_S if is_blocked else BLOCKED_S
+        return (reason,) if self._debounce("change", reason, threshold_s) else ()
 
     def _debounce(self, condition: str, reason: str, threshold_s: float = BLOCKED_S) -> str:
         """Return `reason` once its condition has persisted for `threshold_s`, otherwise ""."""
@@ -418,25 +417,16 @@ def membership_snapshot(view: Membership, defaults: Defaults) -> HealthSnapshot:
     host_name = host_of(view.name)
     if not view.joined:
         reason = view.not_joined_reason()
+        snapshot = HealthSnapshot(name=host_name, joined=False, not_joined_reason=reason)
         if view.admission.is_displaced:
-            return HealthSnapshot(
-                name=host_name, joined=False, not_joined_reason=reason, directory_fault="replaced"
-            )
+            return attrs.evolve(snapshot, directory_fault="replaced")
         if view.admission.is_outdated:
-            return HealthSnapshot(
-                name=host_name, joined=False, not_joined_reason=reason, directory_fault="outdated"
-            )
+            return attrs.evolve(snapshot, directory_fault="outdated")
         if collisions := tuple(p for p in list_collision_problems(view) if p.stops):
-            return HealthSnapshot(
-                name=host_name, joined=False, not_joined_reason=reason, collisions=collisions
-            )
-        has_mismatch = any(peer.problem for peer in view.peers.by_name.values())
-        if view.tcp_fallback.refusal:
-            reason = f"{reason} {view.tcp_fallback.refusal}"
-            has_mismatch = True
-        return HealthSnapshot(
-            name=host_name, joined=False, not_joined_reason=reason, mismatch=has_mismatch
-        )
+            return attrs.evolve(snapshot, collisions=collisions)
+        if refusal := view.tcp_fallback.refusal:
+            return attrs.evolve(snapshot, not_joined_reason=f"{reason} {refusal}", mismatch=True)
+        return attrs.evolve(snapshot, mismatch=any(p.problem for p in view.peers.by_name.values()))
     hosts = members_by_host(member.name for member in view.ring.members)
     reach = assess_reachability(view, defaults)
     down_hosts = tuple(host for host, names in hosts.items() if reach.down.issuperset(names))

@@ -29,7 +29,6 @@ from dynamo.ops.background_api import inherit_paused_tasks
 from dynamo.ops.capacity.watch import CapacityMonitor
 from dynamo.ops.problems.examiner import CHECK_INTERVAL_S, HealthSnapshotter, membership_snapshot
 from dynamo.ops.problems.notices import problem_ended, problem_started_notice
-from dynamo.ops.problems.rules.bucket_rules import OUTAGE_CODES
 from dynamo.ops.problems.rules.cluster_rules import find_problems, serving_problems, urgency_key
 from dynamo.ops.problems.rules.disk_rules import disk_problems
 from dynamo.ops.problems.rules.snapshot import (
@@ -47,6 +46,7 @@ from dynamo.runtime.checks import CheckRunner
 from dynamo.runtime.repeater import Repeater
 from dynamo.runtime.stalls import timed
 from dynamo.text.phrases import format_names
+from dynamo.text.problem_reports import OUTAGE_CODES
 
 CHECK_FAILED = "check_failed"
 
@@ -320,15 +320,12 @@ class SelfCheck(MemberHealthProvider):
         report = self.kernel.env.journal.publish
         codes = {code for code, _ in problems}
         host_name = host_of(self.view.name)
-        announced = {
-            key: (
-                problem,
-                self._reported[key][1] if key in self._reported else self._first_seen[key][1],
-            )
-            for key, problem in problems.items()
-        }
+        announced = {}
         for key, problem in problems.items():
-            if key not in self._reported:
+            if key in self._reported:
+                announced[key] = problem, self._reported[key][1]
+            else:
+                announced[key] = problem, self._first_seen[key][1]
                 report(problem_started_notice(problem, host_name))
         for key, (problem, since) in self._reported.items():
             if key not in problems and codes & WORSE_FORMS.get(problem.code, frozenset()):

@@ -37,16 +37,12 @@ def list_unhealthy_reasons(survey: Survey) -> list[str]:
     """Return sentences that say why not all partitions are healthy."""
     if survey.grade.state == "healthy":
         return []
-    loss_reasons = [problem.says for problem in _loss_problems(survey)]
-    gap_reasons = [
+    return [
+        *(problem.says for problem in _loss_problems(survey)),
         *_describe_down_members(survey),
         *_describe_gaps(survey),
         *_describe_fragment_gaps(survey),
         *_describe_hints(survey),
-    ]
-    return [
-        *loss_reasons,
-        *gap_reasons,
         *_describe_unverified(survey),
         *_describe_old_releases(survey),
     ]
@@ -84,15 +80,9 @@ def count_spare_nodes(survey: Survey, availability: ClusterAvailability) -> int:
 
 def is_settled(survey: Survey) -> bool:
     """Return True if redundancy is healthy, ignoring hints in transit and older-release nodes."""
+    checks = (_describe_gaps, _describe_fragment_gaps, _describe_unverified)
     return survey.grade.state == "healthy" or not (
-        survey.down
-        or any(
-            (
-                *_describe_gaps(survey),
-                *_describe_fragment_gaps(survey),
-                *_describe_unverified(survey),
-            )
-        )
+        survey.down or any(reason for describe in checks for reason in describe(survey))
     )
 
 
@@ -170,7 +160,7 @@ def _affected_buckets(
         and grade.state in ("degraded", "unavailable")
         and survey.bucket_names[finding.bucket_id] not in skipped_buckets
     }
-    return format_names(names) if names else ""
+    return format_names(names)
 
 
 def _describe_hints(survey: Survey) -> Iterator[str]:

@@ -9,9 +9,6 @@ from dynamo.kernel.redundancy.rules.availability import AvailabilityForecast, Lo
 from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Remedy
 from dynamo.text.phrases import format_count, format_names
 
-OUTAGE_CODES = ("quorum_lost", "partitions_unreadable", "buckets_unavailable")
-"""The problems that say which requests fail."""
-
 SENTENCES_MAX = 4
 """The number of differently affected groups of buckets that a message describes."""
 

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from dynamo.kernel.hosts import format_member, host_of, members_by_host
 from dynamo.kernel.quorum.counting import majority
 from dynamo.ops.problems.rules.bucket_rules import (
-    OUTAGE_CODES,
     describe_failing_buckets,
     describe_what_still_works,
     format_percentage,
@@ -55,6 +54,7 @@ from dynamo.ops.problems.rules.speed_rules import (
 )
 from dynamo.ops.problems.rules.task_rules import task_problems
 from dynamo.text.phrases import format_count, format_names, format_seconds
+from dynamo.text.problem_reports import OUTAGE_CODES, REDUNDANCY_CODES
 
 LONG_OUTAGE_S = 3600.0
 """A member that is down for longer than this is unlikely to return on its own."""
@@ -62,13 +62,7 @@ LONG_OUTAGE_S = 3600.0
 CLOCK_SKEW_MAX_S = 1.0
 """The tolerated clock skew."""
 
-_ABSENCE_CODES = (
-    "partitions_unreadable",
-    "fragments_missing",
-    "redundancy_degraded",
-    "redundancy_unknown",
-    "freeing_waits",
-)
+_ABSENCE_CODES = ("partitions_unreadable", "fragments_missing", "freeing_waits", *REDUNDANCY_CODES)
 """The problems of features that take every member that does not serve for down."""
 
 _RANKS = {"bad": 0, "warn": 1, "note": 2}
@@ -175,23 +169,15 @@ def serving_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     elif not snapshot.joined:
         yield _not_joined_problem(snapshot)
     elif snapshot.role != "active":
-        activity = (
-            "is fetching its partitions"
-            if snapshot.role == "joining"
-            else ("is handing off its data")
-        )
-        message = (
-            f"{snapshot.name} is {snapshot.role}. It {activity}, and serves clients meanwhile."
-        )
-        if snapshot.name in snapshot.rebuilt:
-            message = f"{snapshot.name} is evicted, and owns no partitions until it has rejoined."
-        if snapshot.role == "joining" and snapshot.unreached_by:
-            message = (
-                f"{snapshot.name} cannot join until the other members can reach its cluster port."
-            )
-        yield Problem(
-            snapshot.role, "note", snapshot.name, message, "No file is affected.", stops=True
-        )
+        name = snapshot.name
+        is_joining = snapshot.role == "joining"
+        activity = "is fetching its partitions" if is_joining else "is handing off its data"
+        message = f"{name} is {snapshot.role}. It {activity}, and serves clients meanwhile."
+        if name in snapshot.rebuilt:
+            message = f"{name} is evicted, and owns no partitions until it has rejoined."
+        if is_joining and snapshot.unreached_by:
+            message = f"{name} cannot join until the other members can reach its cluster port."
+        yield Problem(snapshot.role, "note", name, message, "No file is affected.", stops=True)
     elif snapshot.alive < snapshot.needed:
         yield _quorum_lost_problem(snapshot)
 
@@ -204,31 +190,29 @@ def data_directory_problem(fault: str, name: str, explanation: str, *, stops: bo
 
 
 def _not_joined_problem(snapshot: HealthSnapshot) -> Problem:
-    remedies: tuple[Remedy, ...] = (_FIX_CONFIGURATION if snapshot.mismatch else _CHECK_SEEDS,)
-    if expired_hosts := list_expired(snapshot, *snapshot.expired):
-        remedies = (renewal_remedy(expired_hosts),)
-    elif not snapshot.mismatch and any(peer.is_unresolved for peer in snapshot.peers):
-        remedies = (*dns_remedies(snapshot), *remedies)
-    elif not snapshot.mismatch and (
-        snapshot.unreached_by or any(peer.tcp_blocked for peer in snapshot.peers)
-    ):
-        remedies = (
-            Remedy("Configure the firewalls to allow TCP between the cluster ports of all nodes."),
-        )
-    elif not snapshot.mismatch and snapshot.slow:
-        remedies = (slowness_remedy(snapshot),)
-    code, severity = (
-        ("configuration_differs", "bad") if snapshot.mismatch else ("not_joined", "warn")
-    )
+    disk = snapshot.disk
     return Problem(
-        code,
-        severity,  # type: ignore[arg-type]
+        "configuration_differs" if snapshot.mismatch else "not_joined",
+        "bad" if snapshot.mismatch else "warn",
         snapshot.name,
         snapshot.not_joined_reason,
         f"{snapshot.name} is not serving clients yet. The other nodes are not affected.",
-        () if snapshot.disk.full or snapshot.disk.faults else remedies,
+        () if disk.full or disk.faults else _not_joined_remedies(snapshot),
         stops=True,
     )
+
+
+def _not_joined_remedies(snapshot: HealthSnapshot) -> tuple[Remedy, ...]:
+    if expired_hosts := list_expired(snapshot, *snapshot.expired):
+        return (renewal_remedy(expired_hosts),)
+    if snapshot.mismatch:
+        return (_FIX_CONFIGURATION,)
+    if any(peer.is_unresolved for peer in snapshot.peers):
+        return (*dns_remedies(snapshot), _CHECK_SEEDS)
+    if snapshot.unreached_by or any(peer.tcp_blocked for peer in snapshot.peers):
+        advice = "Configure the firewalls to allow TCP between the cluster ports of all nodes."
+        return (Remedy(advice),)
+    return (slowness_remedy(snapshot) if snapshot.slow else _CHECK_SEEDS,)
 
 
 def _quorum_lost_problem(snapshot: HealthSnapshot) -> Problem:

@@ -17,6 +17,7 @@ from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.wire.speed import OVERLOADS, SpeedReport
 from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot, Problem, Remedy
 from dynamo.text.phrases import render_latency
+from dynamo.text.problem_reports import OUTAGE_CODES, REDUNDANCY_CODES
 
 SLOWNESS_CODES = ("processors_starved", "node_slow", "disk_slow")
 
@@ -31,9 +32,9 @@ MISTAKEN_DOWNTIME_S_MAX = 300.0
 """This node's overload does not explain why a member has been down for longer."""
 
 _SILENCE_CODES = (
-    *("quorum_lost", "partitions_unreadable", "buckets_unavailable", "copies_missing"),
-    *("node_away", "process_away", "fragments_missing"),
-    *("redundancy_degraded", "redundancy_unknown"),
+    *OUTAGE_CODES,
+    *REDUNDANCY_CODES,
+    *("copies_missing", "node_away", "process_away", "fragments_missing"),
 )
 """The problems that follow from members that do not answer in time."""
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from dynamo.ops.problems.rules import speed_rules
-from dynamo.ops.problems.rules.bucket_rules import OUTAGE_CODES
 from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Problem, Remedy
 from dynamo.text.phrases import format_seconds
+from dynamo.text.problem_reports import OUTAGE_CODES
 
 STALLED_S = 300.0
 """How long a task must fail or hang without progress before that is a problem."""
