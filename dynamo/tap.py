@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, cast
 from msgspec.structs import asdict, replace
 from twisted.application.service import IService, MultiService
 from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.internet.interfaces import IReactorFromThreads, IReactorTime
+from twisted.internet.interfaces import IReactorFromThreads
 from twisted.logger import ILogObserver, globalLogPublisher
 from twisted.python import usage
 from twisted.python.components import Componentized
@@ -53,7 +53,7 @@ from dynamo.process.service_manager import SystemdNotifier
 from dynamo.process.signals import exit_normally_when_stopped, install_signal_handlers
 from dynamo.runtime import stalls
 from dynamo.runtime.heap_cleaner import clean_heap_regularly
-from dynamo.runtime.node_reactor import INodeReactor, IRealReactor
+from dynamo.runtime.node_reactor import IRealReactor
 from dynamo.runtime.paths import exists
 
 if TYPE_CHECKING:
@@ -125,22 +125,26 @@ class NodeService(MultiService):
     def __init__(
         self,
         node: IService,
-        observer: ILogObserver | None,
-        install_handlers: Callable[[], None],
+        config: Config,
         twistd: dict[str, Any],
-        manager: SystemdNotifier,
-        restarter: Restarter,
+        reactor: IRealReactor,
+        readiness_problem: Callable[[], Problem | None],
+        prepare_restart: Callable[[], object] = lambda: None,
+        extra_stop_s: float = 0.0,
     ) -> None:
-        """`observer` writes the log, or is None if twistd does. `twistd` has twistd's own
-        options."""
+        """`twistd` has twistd's own options. A requested restart waits for `limits.shutdown_delay`,
+        `limits.shutdown_grace` and `extra_stop_s`."""
         super().__init__()
-        self._manager = manager
         self._node = node
-        self._restarter = restarter
-        self._stopping: Deferred[Any] | None = None
+        self._data_dir = config.node.data_dir
         self._twistd = twistd
-        self._install_handlers = install_handlers
-        self._observer = observer
+        self._reactor = reactor
+        self._observer, self._reopen_log = _make_log_observer(config, twistd, reactor)
+        notify_socket = os.environ.get("NOTIFY_SOCKET", "")
+        self._manager = SystemdNotifier(notify_socket, readiness_problem, reactor)
+        self._restarter = Restarter(twistd_command(twistd), NODE_CLOCK, prepare_restart)
+        self._stop_s = config.limits.shutdown_delay + config.limits.shutdown_grace + extra_stop_s
+        self._stopping: Deferred[Any] | None = None
         node.setServiceParent(self)
 
     def setServiceParent(self, parent: Any) -> None:
@@ -150,6 +154,7 @@ class NodeService(MultiService):
 
     def startService(self) -> None:
         self._install_handlers()
+        self._reactor.callLater(0, _watch_extra_members, self._node)
         self._restarter.handle_fatal_signals()
         stalls.watch.start(NODE_CLOCK)
         try:
@@ -167,13 +172,20 @@ class NodeService(MultiService):
         # During a restart the node is already stopping, and `restart` ends the process.
         return super().stopService() if self._stopping is None else Deferred()
 
-    def restart(self, clock: IReactorTime, reason: str) -> None:
+    def restart(self, reason: str) -> None:
         """Restart the node because its store is corrupt."""
         restart_process = partial(self._restarter.restart, f"The store is damaged: {reason}.")
-        self._stop_and_restart(restart_process, clock, RESTART_S)
+        self._stop_and_restart(restart_process, RESTART_S)
 
-    def watch_restart_requests(self, reactor: INodeReactor, config: Config, stop_s: float) -> None:
-        """Restart the node when `dynamo expand` requests it, allowing `stop_s` for shutdown."""
+    def _install_handlers(self) -> None:
+        install_signal_handlers(self._reactor, self._reopen_log)
+        if is_in_container(os.environ):
+            exit_normally_when_stopped(self._reactor)
+        clean_heap_regularly(self._reactor)
+        self._watch_restart_requests()
+
+    def _watch_restart_requests(self) -> None:
+        """Restart the node when `dynamo expand` requests it."""
 
         def restart_process() -> None:
             _remove_pid_file(self._twistd)
@@ -181,23 +193,21 @@ class NodeService(MultiService):
 
         def on_request() -> None:
             log.make_logger().info("This node is restarting with its new configuration.")
-            self._stop_and_restart(restart_process, reactor, stop_s)
+            self._stop_and_restart(restart_process, self._stop_s + RESTART_S)
 
         def watch() -> None:
-            while not restart_request.take_restart_request(config.node.data_dir):
+            while not restart_request.take_restart_request(self._data_dir):
                 time.sleep(restart_request.POLL_INTERVAL_S)
-            reactor.callFromThread(on_request)
+            self._reactor.callFromThread(on_request)
 
         # Polling in a thread neither wakes the reactor nor blocks it on the disk.
         thread = threading.Thread(target=watch, name="restart", daemon=True)
-        reactor.callLater(restart_request.POLL_INTERVAL_S, thread.start)
+        self._reactor.callLater(restart_request.POLL_INTERVAL_S, thread.start)
 
-    def _stop_and_restart(
-        self, restart_process: Callable[[], object], clock: IReactorTime, timeout_s: float
-    ) -> None:
+    def _stop_and_restart(self, restart_process: Callable[[], object], timeout_s: float) -> None:
         """Stop the node and call `restart_process`, after `timeout_s` at the latest."""
         if self.running and self._stopping is None:
-            clock.callLater(timeout_s, restart_process)
+            self._reactor.callLater(timeout_s, restart_process)
             self._stopping = maybeDeferred(self._node.stopService).addBoth(
                 lambda _: restart_process()
             )
@@ -230,7 +240,7 @@ class MultiProcessNodeService(NodeService):
         )
         return super().stopService()
 
-    def refuse(self, reactor: IRealReactor, reason: str) -> None:
+    def refuse(self, reason: str) -> None:
         """Stop the processes and end with status 1, because one of them cannot start."""
         log.make_logger().critical("{why}", why=reason)
         status_pipe, self._status_pipe = self._status_pipe, None
@@ -240,8 +250,8 @@ class MultiProcessNodeService(NodeService):
             _report_startup_failure({"statusPipe": status_pipe}, reason)
             os._exit(1)
 
-        reactor.addSystemEventTrigger("after", "shutdown", exit_with_failure)
-        _stop_soon(reactor)
+        self._reactor.addSystemEventTrigger("after", "shutdown", exit_with_failure)
+        _stop_soon(self._reactor)
 
 
 @exempting_from_gc()
@@ -331,21 +341,13 @@ def _make_node_service(
 
     def on_damage(reason: str) -> None:
         node.is_damaged = True
-        service.restart(reactor, reason)
+        service.restart(reason)
 
     node = make_real_node(config, reactor, on_damage)
     node.on_left = partial(_stop_soon, reactor)
-    observer, reopen = _make_log_observer(config, twistd, reactor)
-    stop_s = config.limits.shutdown_delay + config.limits.shutdown_grace + RESTART_S
-
-    def watch_restart_requests() -> None:
-        service.watch_restart_requests(reactor, config, stop_s)
-        reactor.callLater(0, _watch_extra_members, node)
-
-    install_handlers = partial(_install_handlers, reactor, reopen, watch_restart_requests)
-    manager = _make_service_manager(lambda: node.self_check.readiness_problem(), reactor)
-    restarter = Restarter(twistd_command(twistd), NODE_CLOCK, prepare_restart)
-    service: NodeService = NodeService(node, observer, install_handlers, twistd, manager, restarter)
+    service: NodeService = NodeService(
+        node, config, twistd, reactor, lambda: node.self_check.readiness_problem(), prepare_restart
+    )
     return service
 
 
@@ -396,22 +398,11 @@ def _make_multiprocess_service(
     supervisor = HostSupervisor(
         prepare_secrets(config, os.urandom), roster, reactor, relay, in_thread
     )
-    observer, reopen = _make_log_observer(config, twistd, reactor)
-    stop_s = config.limits.shutdown_delay + config.limits.shutdown_grace + STOP_S + RESTART_S
-    install_handlers = partial(
-        _install_handlers,
-        reactor,
-        reopen,
-        lambda: service.watch_restart_requests(reactor, config, stop_s),
-    )
-    manager = _make_service_manager(supervisor.readiness_problem, reactor)
-    restarter = Restarter(twistd_command(twistd), NODE_CLOCK, lambda: None)
-    service: MultiProcessNodeService
     service = MultiProcessNodeService(
-        supervisor, observer, install_handlers, twistd, manager, restarter
+        supervisor, config, twistd, reactor, supervisor.readiness_problem, extra_stop_s=STOP_S
     )
     supervisor.on_started = service.started
-    supervisor.on_refused = partial(service.refuse, reactor)
+    supervisor.on_refused = service.refuse
     supervisor.on_left = partial(_stop_soon, reactor)
     return service
 
@@ -420,22 +411,6 @@ def _stop_soon(reactor: IRealReactor) -> None:
     # `install_signal_handlers` will replace `reactor.stop`, so the method is looked up when it is
     # called.
     reactor.callLater(0, lambda: reactor.stop())
-
-
-def _make_service_manager(
-    find_readiness_problem: Callable[[], Problem | None], reactor: IReactorTime
-) -> SystemdNotifier:
-    return SystemdNotifier(os.environ.get("NOTIFY_SOCKET", ""), find_readiness_problem, reactor)
-
-
-def _install_handlers(
-    reactor: IRealReactor, reopen: Callable[[], None], watch_restart_requests: Callable[[], None]
-) -> None:
-    install_signal_handlers(reactor, reopen)
-    if is_in_container(os.environ):
-        exit_normally_when_stopped(reactor)
-    clean_heap_regularly(reactor)
-    watch_restart_requests()
 
 
 def _remove_pid_file(twistd: Mapping[str, Any]) -> None:

@@ -14,11 +14,13 @@ import pytest
 from twisted.application.service import Application, IService, MultiService
 from twisted.internet import reactor  # noqa: TID251
 from twisted.internet.selectreactor import SelectReactor
+from twisted.internet.task import Clock
 from twisted.logger import FilteringLogObserver, ILogObserver
 
 from dynamo import log, node, tap
-from dynamo.config import Config
+from dynamo.config import Config, build
 from dynamo.errors import StorageFault
+from dynamo.process.restart import Restarter
 
 
 @pytest.fixture(autouse=True)
@@ -138,7 +140,9 @@ def test_nodes_in_the_foreground_can_share_a_directory(
     assert parent["pidfile"] == pidfile
 
 
-def test_the_command_hears_why_a_daemon_ends_also_if_the_pid_file_stays(tmp_path: Path) -> None:
+def test_the_command_hears_why_a_daemon_ends_also_if_the_pid_file_stays(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     """With `twistd --uid`, the node may have no right to remove the file. A folder has the same
     effect."""
 
@@ -147,10 +151,12 @@ def test_the_command_hears_why_a_daemon_ends_also_if_the_pid_file_stays(tmp_path
             raise SystemExit("n1 cannot start: its port is in use")
 
     answer, pipe = os.pipe()
-    twistd = {"statusPipe": pipe, "pidfile": str(tmp_path)}
-    helper: Any = MultiService()
-    helper.start = helper.handle_fatal_signals = lambda: None
-    service = tap.NodeService(Refusing(), None, lambda: None, twistd, helper, helper)
+    twistd = {"statusPipe": pipe, "pidfile": str(tmp_path), "syslog": True}
+    config = build({"listen": {"api": "127.0.0.1:8001", "cluster": "127.0.0.1:7001"}})
+    clock: Any = Clock()
+    monkeypatch.setattr(tap, "install_signal_handlers", lambda *_: None)
+    monkeypatch.setattr(Restarter, "handle_fatal_signals", lambda _: None)
+    service = tap.NodeService(Refusing(), config, twistd, clock, lambda: None)
     with pytest.raises(SystemExit):
         service.startService()
     assert os.read(answer, 100) == b"1 n1 cannot start: its port is in use"
