@@ -22,6 +22,7 @@ from dynamo.features.aside.api import AsideApi
 from dynamo.features.aside.service import AsideService
 from dynamo.features.audit.api import AuditApi
 from dynamo.features.audit.messages import AuditSearch
+from dynamo.features.audit.recorder import AuditLog
 from dynamo.features.backup.api import BackupApi
 from dynamo.features.backup.catalog import CatalogService
 from dynamo.features.backup.monitoring import LastBackupApi, last_backup_gauges
@@ -91,6 +92,7 @@ from dynamo.features.snapshots.service import SnapshotHoldService
 from dynamo.features.tags.api import FileTagsApi
 from dynamo.features.trace.api import TraceApi
 from dynamo.features.trace.messages import TraceRead
+from dynamo.features.trace.tracer import Tracer
 from dynamo.features.versioning.api import VersionsApi
 from dynamo.features.versioning.counter import VersionCounter
 from dynamo.features.versioning.service import VersionedFiles
@@ -99,6 +101,7 @@ from dynamo.features.webhooks.rules_api import WebhookRulesApi
 from dynamo.features.webhooks.service import WebhookFeedConsumer
 from dynamo.features.webhooks.webhooks_api import WebhooksApi
 from dynamo.features.zips.api import ZipsApi
+from dynamo.http.request import Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.extension_points import ExtensionPoints
@@ -107,14 +110,24 @@ from dynamo.kernel.coordinator.extension_points import CoordinatorExtensions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.hosts import host_of
 from dynamo.node.messages import PEER_MESSAGES
-from dynamo.node.observers import RequestObservers
 from dynamo.ops.capacity.plans import SpacePlanner
-from dynamo.ops.health.readiness import ReadinessCheck
 from dynamo.ops.problems.self_check import ProblemSource
 from dynamo.rest.openapi.document import BUCKET_DELETES, FILE_WRITES, ExtraErrors
 
 EXTRA_ERRORS: ExtraErrors = {BucketFull: FILE_WRITES, BucketLocked: BUCKET_DELETES}
 """The errors that features raise in the routes of the REST API, for `/openapi.json`."""
+
+
+class RequestObservers:
+    """Implements the HTTP server's `Audit` hook. The constructor may raise `ConfigError`."""
+
+    def __init__(self, config: Config, env: Environment) -> None:
+        self.audit = AuditLog(config, env)
+        self.tracer = Tracer(config.node.name, env)
+
+    def __call__(self, request: Request) -> None:
+        self.audit.record(request)
+        self.tracer.record(request)
 
 
 def build_extensions(config: Config, env: Environment) -> ExtensionPoints:
@@ -155,8 +168,10 @@ class FeatureServices:
         self.encryption = coordinator.extensions.cipher
         self.uploads = UploadsApi(coordinator, self.encryption)
         kernel.storage.records.counter = VersionCounter(kernel.storage.records)
-        _add_first_release_responder(kernel)
-        self.audit = _add_observers(kernel).audit
+        assert isinstance(kernel.extensions.audit, RequestObservers)
+        self.audit = kernel.extensions.audit.audit
+        self._tracer = kernel.extensions.audit.tracer
+        self.audit.coverage.follow(kernel.cluster.view, kernel.storage.node_state)
         day_s = config.lifecycle.day_seconds
         kernel.background.add(LifecycleTask(coordinator, kernel.storage.records, day_s, self.audit))
         self.feed = _add_change_feed(kernel, config)
@@ -172,30 +187,49 @@ class FeatureServices:
         kernel.env.metrics.add_gauges(partial(last_backup_gauges, coordinator))
         self.erasure_coding = ErasureCodingService(kernel)
         self.space = _add_space_planner(kernel, self.erasure_coding)
-        _add_scrub(kernel, self.erasure_coding)
-        self.processes = _add_local_processes(kernel)
+        cluster = kernel.cluster
+        self.processes = LocalProcesses(cluster.view, cluster.identity, kernel.env.reactor)
         self.disks = DiskService(kernel, preparation.host_directory, self.erasure_coding.forecasts)
         self.access = AccessControl(kernel, preparation, sealing_keys)
-        kernel.replica.local.handlers.update(self.access.setup.handlers())
         self.identity = IdentityService(self.access, http_clients)
         self.salvage = DiskSalvager(kernel, self.erasure_coding.rebalance)
-        kernel.replica.local.handlers.update(self.salvage.handlers())
         self.bootstrap = Bootstrapper(
             config.bootstrap, self.access.keys, coordinator, kernel.env.reactor
         )
-        self.secret = _add_secret_rotation(kernel, preparation, sealing_keys)
+        member_secrets = MemberSecrets(kernel, preparation, sealing_keys)
+        self.secret = SecretRotator(kernel, member_secrets, sealing_keys)
         self.secret_check = SecretCheck(
             sealing_keys, kernel.env.reactor, requires_keys=self.access.requires_keys
         )
-        obstacles = ObstacleFinder(kernel, preparation, self.access.keys.table)
-        kernel.replica.local.handlers[ObstaclesRead] = obstacles.handle_read
         self.settings = SettingsDriftChecker(kernel, preparation, self.access)
-        self.aside = _add_set_aside_service(kernel, self.erasure_coding)
+        self.aside = AsideService(kernel, self.erasure_coding.freeing.set_aside)
         kernel.cluster.view.meetings.secrets = BootstrapSecrets(self.access.keys.sealing)
         kernel.cluster.view.meetings.access = describe_access(config, self.access)
         self.merge_conflicts = MergeConflictService(coordinator, self.access.keys)
         self.rebuild = AutomaticRebuild(kernel, self.erasure_coding.forecasts, self.audit)
         self.compaction = _add_compaction(kernel, config)
+        self._add_peer_handlers()
+
+    def _add_peer_handlers(self) -> None:
+        kernel = self._kernel
+        coordinator = kernel.coordinator
+        obstacles = ObstacleFinder(kernel, self._preparation, self.access.keys.table)
+        kernel.replica.local.handlers |= {
+            AuditSearch: lambda query: Deferred.fromCoroutine(self.audit.search(query)),
+            FeedWake: self.changes.waiters.wake,
+            ObstaclesRead: obstacles.handle_read,
+            ScrubSlice: ScrubSliceHandler(kernel, self.erasure_coding).handle,
+            TraceRead: partial(self._tracer.read, kernel.limits.running),
+            **FirstReleaseResponder(coordinator.replicas.writer, coordinator.buckets).handlers(),
+            **self.acceptor.handlers(),
+            **self.access.setup.handlers(),
+            **self.aside.handlers(),
+            **self.deliveries.handlers(),
+            **self.feed.responder.handlers(),
+            **self.processes.handlers(),
+            **self.salvage.handlers(),
+            **self.secret.handlers(),
+        }
 
     @property
     def startup_sources(self) -> tuple[ProblemSource, ...]:
@@ -306,41 +340,6 @@ class FeatureServices:
         yield CopiesApi(coordinator, self.encryption).app
         yield FileLocksApi(coordinator).app
 
-    def build_s3_app(self, readiness: ReadinessCheck) -> ApiRoutes:
-        """Return the web application of the S3 port."""
-        from dynamo.node.s3_port import build_s3  # Slow to import.
-
-        kernel = self._kernel
-        config = self._preparation.config
-        return build_s3(
-            kernel,
-            config,
-            self.access,
-            self.identity,
-            self.encryption,
-            self.changes,
-            self.webhooks,
-            readiness,
-        )
-
-
-def _add_observers(kernel: Kernel) -> RequestObservers:
-    observers = kernel.extensions.audit
-    handlers = kernel.replica.local.handlers
-    assert isinstance(observers, RequestObservers)
-    observers.audit.coverage.follow(kernel.cluster.view, kernel.storage.node_state)
-    handlers[AuditSearch] = lambda query: Deferred.fromCoroutine(observers.audit.search(query))
-    handlers[TraceRead] = partial(observers.tracer.read, kernel.limits.running)
-    return observers
-
-
-def _add_secret_rotation(
-    kernel: Kernel, preparation: Preparation, sealing_keys: SealingKeyring
-) -> SecretRotator:
-    rotator = SecretRotator(kernel, MemberSecrets(kernel, preparation, sealing_keys), sealing_keys)
-    kernel.replica.local.handlers.update(rotator.handlers())
-    return rotator
-
 
 def _add_space_planner(kernel: Kernel, coding: ErasureCodingService) -> SpacePlanner:
     coordinator = kernel.coordinator
@@ -356,16 +355,6 @@ def _add_space_planner(kernel: Kernel, coding: ErasureCodingService) -> SpacePla
     return planner
 
 
-def _add_first_release_responder(kernel: Kernel) -> None:
-    coordinator = kernel.coordinator
-    responder = FirstReleaseResponder(coordinator.replicas.writer, coordinator.buckets)
-    kernel.replica.local.handlers.update(responder.handlers())
-
-
-def _add_scrub(kernel: Kernel, erasure_coding: ErasureCodingService) -> None:
-    kernel.replica.local.handlers[ScrubSlice] = ScrubSliceHandler(kernel, erasure_coding).handle
-
-
 def _add_compaction(kernel: Kernel, config: Config) -> CompactionProblems:
     task = StoreCompactor(kernel)
     kernel.background.add(task)
@@ -374,22 +363,8 @@ def _add_compaction(kernel: Kernel, config: Config) -> CompactionProblems:
     return CompactionProblems(task, kernel.storage.engine, hold, config.node.name, store_dir)
 
 
-def _add_set_aside_service(kernel: Kernel, coding: ErasureCodingService) -> AsideService:
-    service = AsideService(kernel, coding.freeing.set_aside)
-    kernel.replica.local.handlers.update(service.handlers())
-    return service
-
-
-def _add_local_processes(kernel: Kernel) -> LocalProcesses:
-    processes = LocalProcesses(kernel.cluster.view, kernel.cluster.identity, kernel.env.reactor)
-    kernel.replica.local.handlers.update(processes.handlers())
-    return processes
-
-
 def _add_change_feed(kernel: Kernel, config: Config) -> FeedComponents:
     feed = FeedComponents(kernel, config.events.keep_seconds)
-    handlers = feed.responder.handlers() | {FeedWake: feed.reader.waiters.wake}
-    kernel.replica.local.handlers.update(handlers)
     kernel.storage.records.hooks.append(feed.responder)
     kernel.background.add(feed.trimmer, tombstone_keepers=[feed.trimmer])
     return feed
@@ -402,7 +377,6 @@ def _add_conditional_writes(kernel: Kernel) -> Acceptor:
     writer = kernel.coordinator.extensions.conditional
     assert isinstance(writer, ConditionalWriter)
     acceptor = Acceptor(storage.records, cluster.view, kernel.replica.read_dependencies)
-    kernel.replica.local.handlers.update(acceptor.handlers())
     kernel.background.add(
         StaleProposalResolver(acceptor, writer, storage.node_state, env.rng),
         moved_state=[ProposalTakeOver(cluster.view, acceptor, env.reactor, cluster.agreed_clock)],
@@ -426,7 +400,6 @@ def _add_mirrors_and_webhooks(
     service = DeliveryService(
         coordinator, feed, http_clients, (webhooks, mirrors), events.keep_seconds
     )
-    kernel.replica.local.handlers.update(service.handlers())
     kernel.background.add(tombstone_keepers=[MirrorTombstonePolicy(kernel.storage.buckets)])
     kernel.env.metrics.add_gauges(partial(delivery_readings, service))
     return mirrors, service

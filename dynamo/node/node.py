@@ -98,7 +98,11 @@ class Node(Service):
             *apps,
             OpenApiRoutes(apps, env.in_thread, features.access.security, EXTRA_ERRORS).app,
         )
-        s3 = None if self.config.listen.s3 is None else features.build_s3_app(self._ops.readiness)
+        s3 = None
+        if self.config.listen.s3 is not None:
+            from dynamo.node.s3_port import build_s3  # Slow to import.
+
+            s3 = build_s3(kernel, features, self._ops.readiness)
         self.client_ports = build_client_ports(
             kernel,
             certificate,

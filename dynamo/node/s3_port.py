@@ -2,11 +2,6 @@
 
 from __future__ import annotations
 
-from dynamo.config import Config
-from dynamo.features.access.service import AccessControl
-from dynamo.features.encryption.service import Encryption
-from dynamo.features.feed.reader import FeedReader
-from dynamo.features.identity.service import IdentityService
 from dynamo.features.identity.sts import SecurityTokenService
 from dynamo.features.lifecycle import s3_operations as lifecycle
 from dynamo.features.mirrors import s3_operations as mirrors
@@ -15,34 +10,28 @@ from dynamo.features.s3.api import S3Api
 from dynamo.features.s3.minio.health import ClusterHealthChecker
 from dynamo.features.s3.minio.routes import MinioRoutes
 from dynamo.features.s3.store import S3Store
-from dynamo.features.webhooks.registry import WebhookRegistry
 from dynamo.features.webhooks.s3_operations import NotificationOperations
 from dynamo.features.website import s3_operations as website
 from dynamo.features.website.server import WebsiteServer
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.node.client_ports import site_hosts
+from dynamo.node.features import FeatureServices
 from dynamo.ops.health.readiness import ReadinessCheck
 
 
-def build_s3(
-    kernel: Kernel,
-    config: Config,
-    access: AccessControl,
-    identity: IdentityService,
-    encryption: Encryption,
-    feed: FeedReader,
-    webhooks: WebhookRegistry,
-    readiness: ReadinessCheck,
-) -> ApiRoutes:
+def build_s3(kernel: Kernel, features: FeatureServices, readiness: ReadinessCheck) -> ApiRoutes:
+    """Return the web application of the S3 port."""
+    access = features.access
+    identity = features.identity
     rng = kernel.env.fork_rng()
-    notifications = NotificationOperations(webhooks, feed)
+    notifications = NotificationOperations(features.webhooks, features.changes)
     store = S3Store(
         coordinator=kernel.coordinator,
         new_id=lambda: rng.randbytes(16).hex(),
         users=access.keys.table.keys,
         in_thread=kernel.env.in_thread,
-        encryption=encryption,
+        encryption=features.encryption,
         locks=object_lock.LockHeaderHooks(kernel.coordinator),
         expiry=lifecycle.ExpiryHeaderHooks(),
         events=notifications,
