@@ -6,34 +6,8 @@ simulator. Errors are one-line `ConfigError`s with the file, the key, the proble
 """
 
 from dynamo.config.parsing import build
-from dynamo.config.schema import Config, ConfigError, LifecycleConfig, LogConfig
+from dynamo.config.schema import Config, ConfigError
 from dynamo.config.yaml_file import load
-from dynamo.kernel.settings import (
-    Address,
-    AdvertiseConfig,
-    ClusterConfig,
-    GossipConfig,
-    LimitsConfig,
-    ListenConfig,
-    NodeConfig,
-    RepairConfig,
-    ReplicationConfig,
-)
+from dynamo.kernel.settings import Address
 
-__all__ = [
-    "Address",
-    "AdvertiseConfig",
-    "ClusterConfig",
-    "Config",
-    "ConfigError",
-    "GossipConfig",
-    "LifecycleConfig",
-    "LimitsConfig",
-    "ListenConfig",
-    "LogConfig",
-    "NodeConfig",
-    "RepairConfig",
-    "ReplicationConfig",
-    "build",
-    "load",
-]
+__all__ = ["Address", "Config", "ConfigError", "build", "load"]

@@ -35,19 +35,15 @@ def check_usable(config: Config, source: str, environ: Mapping[str, str] = {}) -
     `source`, or the variable in `environ` that gave the address.
     """
     listen = {}
-    for key, socket_types in (
-        ("api", (socket.SOCK_STREAM,)),
-        ("cluster", (socket.SOCK_STREAM, socket.SOCK_DGRAM)),
-        ("s3", (socket.SOCK_STREAM,)),
-        ("admin", (socket.SOCK_STREAM,)),
-    ):
+    for key in ("api", "cluster", "s3", "admin"):
         address: Address | None = getattr(config.listen, key)
         if address is None:
             continue
         try:
             listen[key] = _resolve(address)
-            for socket_type in socket_types:
-                _test_bind(listen[key], socket_type)
+            _test_bind(listen[key], socket.SOCK_STREAM)
+            if key == "cluster":
+                _test_bind(listen[key], socket.SOCK_DGRAM)
         except (socket.gaierror, UnicodeError):
             problem = f"{address.host} has no IP address; correct the name or use an IP address"
             refusal = ConfigError(f"listen.{key}", f"{problem}, e.g. 127.0.0.1")

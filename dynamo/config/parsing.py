@@ -10,7 +10,7 @@ import difflib
 import math
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from operator import attrgetter
 from pathlib import Path
@@ -198,7 +198,7 @@ def _read_sections(values: Mapping[Any, Any]) -> dict[str, dict[str, Any]]:
     """Return every section as a new mapping. Raise `ConfigError` for an unknown key."""
     for name in values:
         if name not in _SECTIONS and name != "access":
-            raise _unknown_key_error(str(name), "")
+            raise _unknown_key_error(str(name), "", [*_SECTIONS, "access"])
     sections = {name: _read_section(name, values.get(name)) for name in _SECTIONS}
     for name in _NESTED_SECTIONS:
         parent, _, key = name.partition(".")
@@ -221,24 +221,18 @@ def _read_section(name: str, content: object) -> dict[str, Any]:
             problem = "has a number with a comma, which ends the value here; leave the comma out"
             raise ConfigError(name, problem)
         if key not in valid_keys:
-            raise _unknown_key_error(str(key), f"{name}.")
+            raise _unknown_key_error(str(key), f"{name}.", valid_keys)
         if value is None and f"{name}.{key}" in _NULL_IS_LEFT_OUT:
             del section[key]
     return section
 
 
-def _unknown_key_error(key: str, prefix: str) -> ConfigError:
+def _unknown_key_error(key: str, prefix: str, valid_keys: Sequence[str]) -> ConfigError:
     """Return the error for an unknown key, with a suggestion.
 
     The suggestion is the most similar key of the same section, or else of any section.
     """
-    section = prefix.rstrip(".")
     dotted_key = f"{prefix}{key}"
-    valid_keys = (
-        list(_NESTED_SECTIONS.get(section) or _SECTIONS[section])
-        if section
-        else [*_SECTIONS, "access"]
-    )
     owning_sections = [name.rpartition(".")[0] for name in RULES if name.rpartition(".")[2] == key]
     dotted_keys = {name.rpartition(".")[2]: name for name in RULES}
     if key_with_value := re.match(r"(\w+)\s*[:= ]", key):
@@ -247,7 +241,7 @@ def _unknown_key_error(key: str, prefix: str) -> ConfigError:
             f"{prefix}{key_with_value[1]}",
             "is not read as a key; write key: value, with a space after the colon",
         )
-    if section and (key in _SECTIONS or key == "access"):
+    if prefix and (key in _SECTIONS or key == "access"):
         advice = f"it is indented too far, so write {key}: at the beginning of the line"
     elif dotted_key in RULES:
         advice = f"write {key.partition('.')[0]}: and indent the rest in a line under it"
@@ -267,9 +261,8 @@ def _unknown_key_error(key: str, prefix: str) -> ConfigError:
 def _read_addresses(sections: dict[str, dict[str, Any]]) -> None:
     for dotted_key in (*_ADDRESSES, *_OPTIONAL_ADDRESSES):
         section, key = dotted_key.split(".")
-        if dotted_key in _OPTIONAL_ADDRESSES and key not in sections[section]:
-            continue
-        sections[section][key] = _parse_address(dotted_key, sections[section][key])
+        if key in sections[section]:
+            sections[section][key] = _parse_address(dotted_key, sections[section][key])
     seeds = sections["cluster"].get("seeds", [])
     if not isinstance(seeds, list | tuple):
         if seeds is None:
@@ -300,10 +293,8 @@ def _suggest_address(key: str, value: object) -> str:
         return "write no space after its colon"
     text = str(value) if isinstance(value, str) or type(value) is int else ""
     address = re.sub(r"^[a-z]+://|[/,;]$|[\s“”‘’\"']", "", text)
-    guesses = (
-        [f"127.0.0.1:{address.lstrip(':')}"] if re.fullmatch(":?[0-9]+", address) else [address]
-    )
-    for guess in (*guesses, f"{address}:{port}"):
+    is_port = re.fullmatch(":?[0-9]+", address)
+    for guess in (f"127.0.0.1:{address.lstrip(':')}" if is_port else address, f"{address}:{port}"):
         with suppress(ValueError):
             return f"did you mean {Address.parse(guess)}?"
     return ""

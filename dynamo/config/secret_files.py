@@ -119,8 +119,6 @@ def world_readable_secrets(config: Config) -> Iterator[Path]:
     """Yield the world-readable files that contain secrets."""
     paths = [_secret_path(config, key) for key in _KEYS]
     for path in (*paths, config.tls.key, config.cluster.tls.key, config.file_with_secrets):
-        try:
+        with suppress(OSError):  # The file was only needed at startup.
             if path is not None and path.stat().st_mode & stat.S_IROTH:
                 yield path
-        except OSError:
-            continue  # The file was only needed at startup.

@@ -83,7 +83,8 @@ def format_login_command(preparation: Preparation, variable: str, expression: st
     """Return the `dynamo login` command, with `variable` set to a shell expression."""
     words = [f"{variable}={expression}", "dynamo", "login", quote(node_url(preparation))]
     if preparation.certificate_secrets:
-        words += ["--ca", quote(str(_authority_file(preparation)))]
+        authority_file = SecretFolder(preparation.config.node.data_dir).path / "ca.pem"
+        words += ["--ca", quote(str(authority_file))]
     return " ".join(words)
 
 
@@ -91,7 +92,3 @@ def node_url(preparation: Preparation) -> str:
     config = preparation.config
     is_secured = bool(preparation.certificate_secrets) or config.tls.cert is not None
     return f"http{'s' if is_secured else ''}://{config.advertise.api}"
-
-
-def _authority_file(preparation: Preparation) -> object:
-    return SecretFolder(preparation.config.node.data_dir).path / "ca.pem"

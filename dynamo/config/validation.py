@@ -106,6 +106,7 @@ _NAME = f"a name of 1 to {NAME_BYTES_MAX} bytes without control characters or '/
 ADDRESS_SYNTAX = "an address host:port with a port of 1 to 65535"
 _SECONDS = "a number of seconds above 0"
 _NON_NEGATIVE = "a whole number of 0 or more"
+_POSITIVE = "a whole number of 1 or more"
 _FACTOR = "a number above 0"
 _COUNT = "a whole number of 1 or more, or quorum"
 
@@ -115,6 +116,7 @@ _TOKEN = SettingRule(
     "a long random string, or null for none",
     lambda value: value is None or len(value) >= TOKEN_CHARS_MIN,
 )
+_BOOLEAN = SettingRule("true or false", "one of these words")
 _FILE = SettingRule("the path of a file", "e.g. /etc/dynamo/secret, or null for none")
 _PEM_FILE = SettingRule("the path of a PEM file", "e.g. /etc/dynamo/cert.pem, or null for none")
 
@@ -139,7 +141,7 @@ RULES: dict[str, SettingRule] = {
         "e.g. [/mnt/disk1, /mnt/disk2]",
         lambda value: len(set(value)) == len(value) < PROCESSES_MAX,
     ),
-    "node.compress": SettingRule("true or false", "one of these words"),
+    "node.compress": _BOOLEAN,
     "listen.api": SettingRule(ADDRESS_SYNTAX, 'e.g. 127.0.0.1:8001 or "[::1]:8001"'),
     "listen.cluster": SettingRule(ADDRESS_SYNTAX, 'e.g. 127.0.0.1:7001 or "[::1]:7001"'),
     "advertise.api": SettingRule(ADDRESS_SYNTAX, 'e.g. 192.0.2.10:8001 or "[2001:db8::1]:8001"'),
@@ -164,7 +166,7 @@ RULES: dict[str, SettingRule] = {
     "cluster.tls.key": _PEM_FILE,
     "tls.cert": _PEM_FILE,
     "tls.key": _PEM_FILE,
-    "tls.required": SettingRule("true or false", "one of these words"),
+    "tls.required": _BOOLEAN,
     "bootstrap.key_id": SettingRule(ID_RULE, "e.g. app", is_key_id),
     "bootstrap.key_secret": SettingRule(SECRET_RULE, "a long random string", is_key_secret),
     "bootstrap.key_secret_file": _FILE,
@@ -175,7 +177,7 @@ RULES: dict[str, SettingRule] = {
     ),
     "cluster.name": SettingRule(_NAME, "e.g. demo", _is_name),
     "cluster.seeds": SettingRule("a list of addresses host:port", "e.g. [127.0.0.1:7001]"),
-    "cluster.join_only": SettingRule("true or false", "one of these words"),
+    "cluster.join_only": _BOOLEAN,
     "cluster.secret": SettingRule(
         "a non-empty string, or a list of such strings",
         'e.g. "a long random text", or null for none',
@@ -191,7 +193,7 @@ RULES: dict[str, SettingRule] = {
         "e.g. 512 or 1024",
         lambda value: value > 0 and value & (value - 1) == 0,
     ),
-    "replication.n": SettingRule("a whole number of 1 or more", "e.g. 3", lambda value: value >= 1),
+    "replication.n": SettingRule(_POSITIVE, "e.g. 3", _is_positive),
     "replication.r": SettingRule(_COUNT, "e.g. quorum or 2", _is_quorum_count),
     "replication.w": SettingRule(_COUNT, "e.g. quorum or 2", _is_quorum_count),
     "replication.quorum": SettingRule("a kind of quorum", "sloppy or strict"),
@@ -200,25 +202,21 @@ RULES: dict[str, SettingRule] = {
     "gossip.probe_timeout": SettingRule(_SECONDS, "e.g. 0.5", _is_positive),
     "gossip.probe_deadline": SettingRule(_SECONDS, "e.g. 0.7", _is_positive),
     "gossip.indirect_probes": SettingRule(_NON_NEGATIVE, "e.g. 3", lambda value: value >= 0),
-    "gossip.stream_probe": SettingRule("true or false", "one of these words"),
+    "gossip.stream_probe": _BOOLEAN,
     "gossip.suspicion_multiplier": SettingRule(_FACTOR, "e.g. 1.6", _is_positive),
     "gossip.suspicion_max_multiplier": SettingRule(
         "a factor of 1 or more", "e.g. 6.0", lambda value: 1 <= value < math.inf
     ),
     "gossip.confirmations": SettingRule(_NON_NEGATIVE, "e.g. 3", lambda value: value >= 0),
     "gossip.gossip_interval": SettingRule(_SECONDS, "e.g. 0.2", _is_positive),
-    "gossip.gossip_fanout": SettingRule("a whole number of 1 or more", "e.g. 3", _is_positive),
-    "gossip.retransmit_multiplier": SettingRule(
-        "a whole number of 1 or more", "e.g. 4", _is_positive
-    ),
+    "gossip.gossip_fanout": SettingRule(_POSITIVE, "e.g. 3", _is_positive),
+    "gossip.retransmit_multiplier": SettingRule(_POSITIVE, "e.g. 4", _is_positive),
     "gossip.exchange_interval": SettingRule(_SECONDS, "e.g. 30.0", _is_positive),
     "gossip.reconnect_interval": SettingRule(_SECONDS, "e.g. 10.0", _is_positive),
     "gossip.seed_interval": SettingRule(_SECONDS, "e.g. 1.0", _is_positive),
     "gossip.leave_linger": SettingRule(_SECONDS, "e.g. 1.0", _is_positive),
     "repair.interval": SettingRule(_SECONDS, "e.g. 600.0", _is_positive),
-    "limits.max_object_bytes": SettingRule(
-        "a size of 1 byte or more", "e.g. 5GiB", lambda value: value >= 1
-    ),
+    "limits.max_object_bytes": SettingRule("a size of 1 byte or more", "e.g. 5GiB", _is_positive),
     "limits.request_timeout": SettingRule(_SECONDS, "e.g. 10.0", _is_positive),
     "limits.shutdown_delay": SettingRule(
         "a number of seconds of 0 or more", "e.g. 5.0", lambda value: 0 <= value < math.inf
@@ -235,20 +233,14 @@ RULES: dict[str, SettingRule] = {
         "e.g. 256MiB",
         lambda value: value >= MEMORY_BYTES_MIN,
     ),
-    "limits.connections": SettingRule(
-        "a whole number of 1 or more", "e.g. 10000", lambda value: value >= 1
-    ),
+    "limits.connections": SettingRule(_POSITIVE, "e.g. 10000", _is_positive),
     "limits.silence_timeout": SettingRule(_SECONDS, "e.g. 20.0", _is_positive),
     "limits.idle_timeout": SettingRule(_SECONDS, "e.g. 75.0", _is_positive),
     "limits.key_share": SettingRule(
         "a number above 0 and at most 1", "e.g. 0.8", lambda value: 0 < value <= 1
     ),
-    "limits.buckets": SettingRule(
-        "a whole number of 1 or more", "e.g. 10000", lambda value: value >= 1
-    ),
-    "limits.buckets_per_key": SettingRule(
-        "a whole number of 1 or more", "e.g. 1000", lambda value: value >= 1
-    ),
+    "limits.buckets": SettingRule(_POSITIVE, "e.g. 10000", _is_positive),
+    "limits.buckets_per_key": SettingRule(_POSITIVE, "e.g. 1000", _is_positive),
     "limits.settings_bytes": SettingRule(
         f"a size of {SETTINGS_BYTES_MIN >> 20} MiB or more",
         "e.g. 64MiB",
@@ -390,11 +382,8 @@ def _check_processes(config: Config) -> None:
             f"{count * MEMORY_BYTES_MIN >> 20}MiB or more, or lower node.processes",
         )
     last_process = member_config(config, count - 1)
-    for key, address in (
-        ("listen", last_process.listen.cluster),
-        ("advertise", last_process.advertise.cluster),
-    ):
-        if address.port > 65535:
+    for key in ("listen", "advertise"):
+        if getattr(last_process, key).cluster.port > 65535:
             raise ConfigError(
                 f"{key}.cluster",
                 f"leaves no ports for {count} processes; use a port up to "

@@ -63,10 +63,9 @@ def find_unexpanded_settings(
         )
 
     folder = find_folder(node)
-    if f"node.{folder_key}" in candidate_keys and not needs_legacy_parsing(
-        folder, f"node.{folder_key}"
-    ):
-        candidate_keys.remove(f"node.{folder_key}")
+    folder_setting = f"node.{folder_key}"
+    if folder_setting in candidate_keys and not needs_legacy_parsing(folder, folder_setting):
+        candidate_keys.remove(folder_setting)
         folder = find_folder(
             expand_variables({folder_key: node[folder_key]}, environ, prefix="node.")
         )

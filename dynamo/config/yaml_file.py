@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -67,16 +68,9 @@ def load(
             raise harmful_typo
     except ConfigError as error:
         raise add_error_location(error, source, environ) from None
-    warnings = [
-        *(
-            _format_typo_warning(add_error_location(typo, source, environ), is_in_use)
-            for typo in typos
-        ),
-        *(
-            _format_typo_warning(add_error_location(ambiguity, source, environ), False)
-            for ambiguity in ambiguities
-        ),
-    ]
+    locate = partial(add_error_location, source=source, environ=environ)
+    warnings = [_format_typo_warning(locate(typo), is_in_use) for typo in typos]
+    warnings += [_format_typo_warning(locate(ambiguity), False) for ambiguity in ambiguities]
     verbatim_warnings = (_verbatim_warning(config, key) for key in config.verbatim)
     return msgspec.structs.replace(
         config,
