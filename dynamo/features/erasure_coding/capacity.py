@@ -13,6 +13,7 @@ from functools import partial
 
 import attrs
 
+from dynamo.features.erasure_coding.chunk_lookup import find_fragment_rows
 from dynamo.features.erasure_coding.fragment_builder import FragmentBuilder
 from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.rules.forecast import storage_shares
@@ -63,7 +64,7 @@ class ConversionSpaceChecker:
             return ""
         async with self._forecast_lock:
             clock = self.builder.readers.clock
-            plans = list(filter(None, map(self.plans.plan_for, self.plans.watched_buckets)))
+            plans = self.plans.list_watched()
             cached_plans, cached_at, reason = self._forecast
             if cached_plans != plans or clock.seconds() >= cached_at + (
                 SHORTAGE_CACHE_S if reason else FIT_CACHE_S
@@ -122,12 +123,8 @@ class ConversionSpaceChecker:
         """
         records = self.plans.records
         view = records.engine.view()
-        prefix = fragment_rows.row_key_prefix(
-            plan.bucket_id, fragment.key, content_id(fragment.chunks)
-        )
-        old_ks = [
-            fragment_rows.parse_row_key(row)[1] for row in fragment_rows.scan_row_keys(view, prefix)
-        ]
+        rows = find_fragment_rows(view, (plan.bucket_id, fragment.key, content_id(fragment.chunks)))
+        old_ks = [fragment_rows.parse_row_key(row)[1] for row in rows]
         record = record_rows.read_stored(
             view, record_rows.RECORDS, plan.bucket_id, fragment.key
         ).record

@@ -17,12 +17,11 @@ from dynamo.features.erasure_coding.messages import (
     ListFragments,
     Stripe,
 )
+from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.rules.scheme import K_MAX, large_versions
-from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.formats.fragments import Cut, Fragment, content_id
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import fragment_rows, record_rows
-from dynamo.kernel.storage.records.record_store import RecordStore
 
 WINDOW = 256
 """How many chunks after the requested one a `FoundReply` covers."""
@@ -42,30 +41,29 @@ class RowRepairer(Protocol):
 class ChunkLookup:
     """Handles `FindChunks` and `ListFragments`, reading on a worker thread."""
 
-    view: ClusterView
-    records: RecordStore
+    plans: CodePlanRegistry
     rebalance: RowRepairer
 
     async def find_chunks(self, op: FindChunks) -> FoundReply:
         corrupt_rows: list[bytes] = []
-        find_chunks = partial(self._find_chunks, op, self.view.layout.version, corrupt_rows)
-        reply = await self.records.preloader.call(find_chunks)
+        layout = self.plans.view.layout.version
+        reply = await self.plans.read_store(partial(self._find_chunks, op, layout, corrupt_rows))
         for row in corrupt_rows:
             self.rebalance.schedule_repair(op.bucket_id, row)
         return reply
 
     def list_fragments(self, op: ListFragments) -> Deferred[FragmentsReply]:
-        return self.records.preloader.call(partial(self._list_fragments, op))
+        return self.plans.read_store(partial(self._list_fragments, op))
 
-    def _find_chunks(self, op: FindChunks, layout: int, corrupt_rows: list[bytes]) -> FoundReply:
+    def _find_chunks(
+        self, op: FindChunks, layout: int, corrupt_rows: list[bytes], view: View
+    ) -> FoundReply:
         fragments: dict[tuple[int, int], None] = {}
         chunks: dict[bytes, None] = {}
         stripes: list[Stripe] = []
         cuts: list[Cut] = []
         window = min(op.window, WINDOW_MAX)
-        for fragment in _local_fragments(
-            self.records.engine.view(), op.bucket_id, op.key, corrupt_rows
-        ):
+        for fragment in _local_fragments(view, op.bucket_id, op.key, corrupt_rows):
             if op.digest not in fragment.chunks:
                 continue
             chunk_index = fragment.chunks.index(op.digest)
@@ -83,19 +81,16 @@ class ChunkLookup:
             layout, tuple(fragments), tuple(chunks), tuple(stripes), tuple(cuts), window
         )
 
-    def _list_fragments(self, op: ListFragments) -> FragmentsReply:
-        view = self.records.engine.view()
+    def _list_fragments(self, op: ListFragments, view: View) -> FragmentsReply:
         record = record_rows.read_stored(view, record_rows.RECORDS, op.bucket_id, op.key).record
         versions = [(v.id, content_id(v.chunks), v.coded) for v in large_versions(op.key, record)]
-        rows = fragment_rows.scan_row_keys(view, fragment_rows.row_key_prefix(op.bucket_id, op.key))
-        intact_rows = [
-            row for row in list(rows) if fragment_rows.read_intact_row(view, row) is not None
-        ]
+        rows = find_fragment_rows(view, (op.bucket_id, op.key, b""))
+        intact_rows = [row for row in rows if fragment_rows.read_intact_row(view, row) is not None]
         return FragmentsReply(tuple(versions), tuple(map(fragment_rows.parse_row_key, intact_rows)))
 
 
 def find_fragment_rows(view: View, content: Content) -> list[bytes]:
-    """Return the row keys of a content's local fragments."""
+    """Return the row keys of a content's local fragments. An empty content id stands for any."""
     return list(fragment_rows.scan_row_keys(view, fragment_rows.row_key_prefix(*content)))
 
 
@@ -106,9 +101,7 @@ def _local_fragments(
     for table in record_rows.TABLES:
         for chunks in record_rows.read_stored(view, table, bucket_id, key).record.chunk_lists():
             yield Fragment(key, chunks, 1, 0)
-    for row in list(
-        fragment_rows.scan_row_keys(view, fragment_rows.row_key_prefix(bucket_id, key))
-    ):
+    for row in find_fragment_rows(view, (bucket_id, key, b"")):
         if (fragment := fragment_rows.read_intact_row(view, row)) is not None:
             yield fragment
         else:

@@ -45,6 +45,7 @@ class EncodingTask(ScanningTask):
     """The task that erasure-codes this member's replicas, and counts encoded and waiting bytes."""
 
     name = "coding"
+    scans_first = True  # The status needs the totals early.
 
     agreed_clock: AgreedClock
     totals: dict[bytes, Counter[str]] = attrs.field(factory=dict, init=False)
@@ -72,9 +73,6 @@ class EncodingTask(ScanningTask):
         self.queue.discard((plan.bucket_id, key))
         self.retries.pop((plan.bucket_id, key), None)
         self._schedule_encoding(plan, key, new_versions)
-
-    def scans_first(self) -> bool:
-        return True  # The status needs the totals early.
 
     def begin_scan(self, scan: BucketScan) -> None:
         super().begin_scan(scan)
@@ -112,10 +110,7 @@ class EncodingTask(ScanningTask):
         if not keys:
             return verdicts
         await protocol.raise_min_version(CODED_FILES)
-        records = plans.records
-        versions_by_key = await records.preloader.call(
-            lambda: read_versions(records.engine.view(), plan.bucket_id, keys)
-        )
+        versions_by_key = await plans.read_store(partial(read_versions, plan.bucket_id, keys))
         verdicts |= {key: Verdict("later") for key in keys if key not in versions_by_key}
         now_ms = self.agreed_clock.wall_ms()
         due_versions = []

@@ -78,27 +78,21 @@ class ContentSurvey:
             )
 
     def handle_read(self, op: ReadContentStates) -> Deferred[ContentStatesReply]:
-        records = self.plans.records
-
-        def read() -> ContentStatesReply:
-            view = records.engine.view()
-            return ContentStatesReply(tuple([self._read_state(view, c) for c in op.contents]))
-
-        return records.preloader.call(read)
+        return self.plans.read_store(
+            lambda view: ContentStatesReply(tuple([self._read_state(view, c) for c in op.contents]))
+        )
 
     def handle_older_read(self, op: FragmentsSetAside) -> Deferred[FragmentsSetAsideReply]:
         """Answer a leader of release 0.8.0, so that it too frees only what was deleted."""
-        records = self.plans.records
 
-        def read() -> FragmentsSetAsideReply:
-            view = records.engine.view()
+        def read(view: View) -> FragmentsSetAsideReply:
             return FragmentsSetAsideReply(
                 tuple([set_aside.needs_fragments(view, *content) for content in op.contents]),
                 tuple([_has_deleted_fragment(view, content) for content in op.contents]),
                 has_lost_partition=True,
             )
 
-        return records.preloader.call(read)
+        return self.plans.read_store(read)
 
     def _read_state(self, view: View, content: Content) -> ContentState:
         prefix = row_key_prefix(*content)
@@ -129,11 +123,10 @@ async def list_superseded_for(
     plans: CodePlanRegistry, leader: str, contents: Sequence[Content]
 ) -> tuple[Content, ...]:
     """Return `NameFragments.superseded` for a report to this leader."""
-    records = plans.records
     if not is_older_member(plans, leader):
         return ()
-    return await records.preloader.call(
-        lambda: tuple(filter(partial(_has_deleted_fragment, records.engine.view()), contents))
+    return await plans.read_store(
+        lambda view: tuple(filter(partial(_has_deleted_fragment, view), contents))
     )
 
 

@@ -11,7 +11,6 @@ from dynamo.features.erasure_coding.rules.forecast import (
     CodedFilesForecast,
     storage_shares,
 )
-from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.status import CodingStatusCollector
 from dynamo.kernel.redundancy.service import RedundancyService
 from dynamo.ops.capacity.fit import DiskUsage
@@ -29,7 +28,7 @@ class CodeForecaster(ErasureCodingForecaster):
     redundancy: RedundancyService
 
     async def forecast(self) -> CodedFilesForecast | None:
-        if not (plans := self._watched_plans()):
+        if not (plans := self.status.plans.list_watched()):
             return None
         totals = await self.status.totals(plans, measures=False)
         grades = (await self.redundancy.survey()).coded_buckets
@@ -53,13 +52,11 @@ class CodeForecaster(ErasureCodingForecaster):
         return CodedFilesForecast(sizes, owned_bytes, verified_spare, free_space)
 
     async def storage_shares(self) -> Mapping[str, Mapping[str, float]]:
-        plans_by_code = {plan.in_use: plan for plan in self._watched_plans() if plan.k > 1}
+        plans_by_code = {
+            plan.in_use: plan for plan in self.status.plans.list_watched() if plan.k > 1
+        }
         if not plans_by_code:
             return {}
         return await self.in_thread(
             lambda: {c: storage_shares(plans_by_code[c]) for c in sorted(plans_by_code)}
         )
-
-    def _watched_plans(self) -> list[CodePlan]:
-        plans = self.status.plans
-        return list(filter(None, map(plans.plan_for, plans.watched_buckets)))

@@ -176,9 +176,8 @@ class FragmentCollector(Task):
         for content in await self._find_unreferenced(list(op.contents)):
             if not self._add_candidate(content):
                 raise Overloaded("list of fragments to free")
-        records = self.plans.records
-        rows = await records.preloader.call(
-            lambda: [find_fragment_rows(records.engine.view(), content) for content in op.contents]
+        rows = await self.plans.read_store(
+            lambda v: [find_fragment_rows(v, c) for c in op.contents]
         )
         return YesReply(tuple(map(bool, rows)))
 
@@ -219,17 +218,9 @@ class FragmentCollector(Task):
         return True
 
     def _find_unreferenced(self, contents: list[Content]) -> Deferred[list[Content]]:
-        records = self.plans.records
-
-        def find() -> list[Content]:
-            view = records.engine.view()
-            return [
-                content
-                for content in contents
-                if not has_version(view, record_rows.RECORDS, content)
-            ]
-
-        return records.preloader.call(find)
+        return self.plans.read_store(
+            lambda view: [c for c in contents if not has_version(view, record_rows.RECORDS, c)]
+        )
 
     async def _run_purge_round(self) -> bool:
         """Run one purge round. Return True if any candidate was purged or dismissed."""
@@ -407,8 +398,8 @@ class FragmentCollector(Task):
         now = self.rounds.clock.seconds()
         if now < sweep.due_at or self.plans.down_members(self.rounds.participants()):
             return False
-        page = await records.preloader.call(
-            lambda: _read_contents(records.engine.view(), bucket_id, sweep.start)
+        page = await self.plans.read_store(
+            lambda view: _read_contents(view, bucket_id, sweep.start)
         )
         states = await self.survey.collect([*filter(None, page.values())])
         needed_contents = {content for content, state in states.items() if state.is_set_aside}

@@ -13,6 +13,7 @@ import attrs
 from dynamo.bounds import BoundedMap
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.features.erasure_coding.capacity import ConversionSpaceChecker, needs_forecast
+from dynamo.features.erasure_coding.chunk_lookup import find_fragment_rows
 from dynamo.features.erasure_coding.fragment_builder import FragmentBuild, FragmentBuilder
 from dynamo.features.erasure_coding.messages import (
     BuildInTurn,
@@ -225,10 +226,8 @@ class FragmentHolder:
         records = self.plans.records
         view = records.engine.view()
         for state in states:
-            prefix = fragment_rows.row_key_prefix(op.bucket_id, state.file.key, state.file.content)
-            state.other_rows = [
-                r for r in fragment_rows.scan_row_keys(view, prefix) if r != state.row
-            ]
+            rows = find_fragment_rows(view, (op.bucket_id, state.file.key, state.file.content))
+            state.other_rows = [row for row in rows if row != state.row]
             fragment = fragment_rows.read_intact_row(view, state.row)
             state.is_stored = fragment is not None
             state.chunks = fragment.own_chunks if fragment else ()

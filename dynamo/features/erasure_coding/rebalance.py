@@ -40,7 +40,7 @@ from dynamo.kernel.handover.gate import HeldForSnapshots
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.rebalance.blocked_files import advise_unblocking
 from dynamo.kernel.redundancy.service import RedundancyService
-from dynamo.kernel.storage.disk.engine import Transaction
+from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import chunk_references, fragment_rows
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.row_repair import read_from_device
@@ -147,11 +147,8 @@ class FragmentRebalance(ScanningTask):
 
     async def members_changed(self) -> None:
         await super().members_changed()
-        records = self.plans.records
         contents = list(self.reminders)
-        rows = await records.preloader.call(
-            lambda: [find_fragment_rows(records.engine.view(), content) for content in contents]
-        )
+        rows = await self.plans.read_store(lambda v: [find_fragment_rows(v, c) for c in contents])
         for content, content_rows in zip(contents, rows, strict=True):
             self.reminders.pop(content, None)
             for row in content_rows:
@@ -174,14 +171,12 @@ class FragmentRebalance(ScanningTask):
         return await super().step() or is_measuring
 
     async def scan_page(self, scan: BucketScan, start: bytes) -> bytes | None:
-        records = self.plans.records
         bucket_id = scan.plan.bucket_id
 
-        def read_rows() -> list[bytes]:
-            rows = fragment_rows.scan_row_keys(records.engine.view(), bucket_id, start)
-            return list(islice(rows, PAGE_ROWS + 1))
+        def read_rows(view: View) -> list[bytes]:
+            return list(islice(fragment_rows.scan_row_keys(view, bucket_id, start), PAGE_ROWS + 1))
 
-        rows = await records.preloader.call(read_rows)
+        rows = await self.plans.read_store(read_rows)
         for row in rows[:PAGE_ROWS]:
             if self._is_deep[bucket_id]:
                 self._suspect_rows[row] = None
@@ -221,16 +216,11 @@ class FragmentRebalance(ScanningTask):
             await self._hand_over(plan, surplus),
             dict.fromkeys(corrupt_rows if reason else (), Verdict("failed", reason)),
         ]
-        missing_stripes = {
-            local.row: local.missing_stripes for local in local_fragments if local.missing_stripes
-        }
-        rows_to_repair = [row for row in missing_stripes if row not in surplus]
-        verdict_maps.append(
-            {
-                row: await self._reconstruct_chunks(plan, fragments[row], missing_stripes[row])
-                for row in rows_to_repair
-            }
-        )
+        missing_stripes = {local.row: local.missing_stripes for local in local_fragments}
+        for row, stripes in missing_stripes.items():
+            if stripes and row not in surplus:
+                verdict = await self._reconstruct_chunks(plan, fragments[row], stripes)
+                verdict_maps.append({row: verdict})
         verdict_maps.append(await self._report_fragments(plan, fragments))
         return {
             row: worst_verdict([verdicts[row] for verdicts in verdict_maps if row in verdicts])
@@ -254,9 +244,8 @@ class FragmentRebalance(ScanningTask):
         for index, row in enumerate(rows):
             fragment = fragment_rows.read_intact_row(view, row)
             if fragment is None:
-                local_fragments += [_LocalFragment(row, None, [], False)] * fragment_rows.has_row(
-                    view, row
-                )
+                if fragment_rows.has_row(view, row):
+                    local_fragments.append(_LocalFragment(row, None, [], False))
                 continue
             chunk_count += len(fragment.chunks)
             if local_fragments and chunk_count > BATCH_CHUNKS_MAX:

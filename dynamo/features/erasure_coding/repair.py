@@ -6,6 +6,8 @@ thereby learns which fragments it lacks, and reconstructs them from the others.
 
 from __future__ import annotations
 
+from functools import partial
+
 import attrs
 
 from dynamo.features.erasure_coding.holder_client import Verdict
@@ -73,11 +75,8 @@ class FragmentRepairTask(ScanningTask):
         return self.is_busy()
 
     async def scan_page(self, scan: BucketScan, start: bytes) -> bytes | None:
-        records = self.plans.records
         bucket_id = scan.plan.bucket_id
-        page, next_key = await records.preloader.call(
-            lambda: read_page(records.engine.view(), bucket_id, start)
-        )
+        page, next_key = await self.plans.read_store(lambda view: read_page(view, bucket_id, start))
         for key, versions in page:
             if any(version.coded for version in versions):
                 self.enqueue((bucket_id, key))
@@ -85,11 +84,8 @@ class FragmentRepairTask(ScanningTask):
 
     async def process_batch(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
         plans = self.plans
-        records = self.plans.records
         keys = [key for key in keys if plans.view.name in plans.owners(plan, key)]
-        versions_by_key = await records.preloader.call(
-            lambda: read_versions(records.engine.view(), plan.bucket_id, keys)
-        )
+        versions_by_key = await plans.read_store(partial(read_versions, plan.bucket_id, keys))
         files = [
             CodedFile.of_version(key, version)
             for key, versions in versions_by_key.items()

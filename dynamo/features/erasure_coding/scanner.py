@@ -104,6 +104,8 @@ class ScanningTask(Task):
 
     busy_s = 0.001
     wakes_on = ("member_up", "member_down", "ring")
+    scans_first = False
+    """True if scanning takes priority over queued work."""
 
     plans: CodePlanRegistry
     clock: IReactorTime
@@ -136,10 +138,6 @@ class ScanningTask(Task):
     async def process_batch(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
         """Process queued items of a bucket, and return their outcomes. Omitted items are
         finished."""
-
-    def scans_first(self) -> bool:
-        """Return True if scanning takes priority over queued work."""
-        return False
 
     def begin_scan(self, scan: BucketScan) -> None:
         scan.cursor = b""
@@ -217,7 +215,7 @@ class ScanningTask(Task):
         for scan in () if is_due or self._active_scans else self.scans.values():
             if scan.due_at <= now:
                 self.begin_scan(scan)
-        if self._active_scans and (self.scans_first() or not is_due):
+        if self._active_scans and (self.scans_first or not is_due):
             bucket_id, scan = next(iter(self._active_scans.items()))
             scan.cursor = await self.scan_page(scan, scan.cursor or b"")
             del self._active_scans[bucket_id]
@@ -301,7 +299,7 @@ class ScanningTask(Task):
             self._placement_key = placement_key
             old_scans = self.scans
             self.scans = {}
-            for plan in filter(None, map(plans.plan_for, plans.watched_buckets)):
+            for plan in plans.list_watched():
                 scan = old_scans.get(plan.bucket_id)
                 if scan is None or scan.plan.terms != plan.terms:
                     self.begin_scan(scan := BucketScan(plan))
@@ -392,7 +390,7 @@ def read_page(view: View, bucket_id: bytes, start: bytes) -> ScanPage:
     return page, None
 
 
-def read_versions(view: View, bucket_id: bytes, keys: list[bytes]) -> dict[bytes, list[Version]]:
+def read_versions(bucket_id: bytes, keys: list[bytes], view: View) -> dict[bytes, list[Version]]:
     """Return the large versions of as many leading keys as fit into one request."""
     versions_by_key: dict[bytes, list[Version]] = {}
     chunk_count = 0

@@ -75,9 +75,7 @@ class ErasureCodingService:
             plans, self.builder, capacity, self.rebalance, replica.admission
         )
         self.tasks = (self.coding, self.rebuilding, self.rebalance, self.freeing)
-        self.status = CodingStatusCollector(
-            plans, self.coding, self.rebuilding, self.rebalance, self.freeing, self.holder
-        )
+        self.status = CodingStatusCollector(plans, *self.tasks)
         self.forecasts = CodeForecaster(self.status, kernel.env.in_thread, kernel.redundancy)
         self._inventory = background.inventory
 
@@ -102,7 +100,7 @@ class ErasureCodingService:
         background.gate.drained_data.append(self.rebalance)
 
     def _handlers(self) -> dict[type[AnyRequest], Handler]:
-        lookup = ChunkLookup(self.plans.view, self.plans.records, self.rebalance)
+        lookup = ChunkLookup(self.plans, self.rebalance)
         compute = self.builder.stripes.compute_for_peer
         return {
             messages.BuildInTurn: lambda op: Deferred.fromCoroutine(self.holder.build_in_turn(op)),

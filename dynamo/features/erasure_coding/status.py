@@ -9,7 +9,6 @@ import attrs
 
 from dynamo.features.erasure_coding.conversion import EncodingTask
 from dynamo.features.erasure_coding.garbage_collection import FragmentCollector
-from dynamo.features.erasure_coding.holder import FragmentHolder
 from dynamo.features.erasure_coding.messages import (
     BucketCoding,
     CodingReply,
@@ -38,14 +37,13 @@ class CodingStatusCollector:
     rebuilding: FragmentRepairTask
     rebalance: FragmentRebalance
     freeing: FragmentCollector
-    holder: FragmentHolder
 
     async def report_progress(self, op: ReadCoding) -> CodingReply:
         """Report this member's progress in each bucket."""
-        plans = list(filter(None, map(self.plans.plan_for, self.plans.watched_buckets)))
+        plans = self.plans.list_watched()
         if op.measures:
             await self.rebalance.meter.refresh(plans)
-        is_building = bool(self.holder.builder.builds)
+        is_building = bool(self.rebalance.builder.builds)
         return CodingReply(tuple(map(self._describe_bucket, plans)), is_building)
 
     def _describe_bucket(self, plan: CodePlan) -> BucketCoding:
@@ -99,7 +97,7 @@ class CodingStatusCollector:
             (state,): sum(total[state] for total, plan in totals if plan.k > 1)
             for state in ("coded", "waiting")
         }
-        builder = self.holder.builder
+        builder = self.rebalance.builder
         yield Gauge("large_file_bytes", sizes, ("state",))
         yield Gauge("fragments_built", {(): builder.built_count}, counter=True)
         yield Gauge("chunks_computed", {(): builder.readers.decoded_count}, counter=True)

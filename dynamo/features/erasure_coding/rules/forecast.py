@@ -73,6 +73,7 @@ class CodedFilesForecast(ErasureCodingForecast):
         self, before: Ring, after: Ring, healthy_members: Collection[str]
     ) -> FragmentMoveEstimate:
         groups = self._group_buckets(before, after)
+        down_members = [m.name for m in before.members if m.name not in healthy_members]
         notes = list[str]()
         warnings = list[str]()
         received_bytes: dict[str, float] = defaultdict(float)
@@ -83,22 +84,12 @@ class CodedFilesForecast(ErasureCodingForecast):
             if not any(zone_tolerance_warnings(group.old_plan)):
                 warnings += zone_tolerance_warnings(group.new_plan)
             if group.old_plan.k > 1:
-                down_members = self._down_members(before, healthy_members)
-                spare = min(
-                    [
-                        min_failures_tolerated(group.old_plan, down_members),
-                        *self._verified_spares(group.old_plan),
-                    ]
-                )
+                spare = self._count_spare(group.old_plan, down_members)
                 (notes if spare > 0 else warnings).append(
                     _describe_spare(group, down_members, spare)
                 )
         leaving_members = [m.name for m in before.members if not after.has_member(m.name)]
-        down_receivers = [
-            m.name
-            for m in after.members
-            if before.has_member(m.name) and m.name not in healthy_members
-        ]
+        down_receivers = list(filter(after.has_member, down_members))
         if groups and down_receivers and any(name in healthy_members for name in leaving_members):
             warning = (
                 "Fragments are handed over only after the recovery of "
@@ -132,18 +123,17 @@ class CodedFilesForecast(ErasureCodingForecast):
                 )
         return ""
 
-    def _verified_spares(self, reference: CodePlan) -> Iterator[int]:
-        bucket_ids = (
-            plan.bucket_id for plan in self.sizes if plan.setting.code == reference.setting.code
+    def _count_spare(self, plan: CodePlan, down_members: Collection[str]) -> int:
+        """Return the further failures that the worst partition survives with these members down,
+        or fewer if no more are verified."""
+        down_names = set(down_members)
+        most_down = max(
+            len(down_names.intersection(plan.ring.owners(partition, plan.terms.holders)))
+            for partition in range(plan.ring.partitions)
         )
-        return (
-            self.verified_spare[bucket_id]
-            for bucket_id in bucket_ids
-            if bucket_id in self.verified_spare
-        )
-
-    def _down_members(self, ring: Ring, healthy_members: Collection[str]) -> list[str]:
-        return [m.name for m in ring.members if m.name not in healthy_members]
+        bucket_ids = {p.bucket_id for p in self.sizes if p.setting.code == plan.setting.code}
+        verified = [self.verified_spare[i] for i in bucket_ids & self.verified_spare.keys()]
+        return min([plan.spare - most_down, *verified])
 
     def _group_buckets(self, before: Ring, after: Ring) -> list[_BucketGroup]:
         plans_by_scheme: dict[tuple[int, ...], list[CodePlan]] = {}
@@ -164,14 +154,6 @@ class CodedFilesForecast(ErasureCodingForecast):
         return groups
 
 
-def min_failures_tolerated(plan: CodePlan, down_members: Collection[str]) -> int:
-    """Return the further failures that the worst partition survives with these members down."""
-    down_names = set(down_members)
-    return plan.spare - max(
-        len(down_names.intersection(holders)) for holders in _partition_holders(plan)
-    )
-
-
 def storage_shares(plan: CodePlan) -> Mapping[str, float]:
     """Return the bytes that each member stores per logical byte of erasure-coded data."""
     return _count_shares(plan.ring, plan.k, plan.terms.holders)
@@ -183,12 +165,6 @@ def _count_shares(ring: Ring, k: int, holders: int) -> Mapping[str, float]:
         name for partition in range(ring.partitions) for name in ring.owners(partition, holders)
     )
     return {name: count / ring.partitions / k for name, count in partition_counts.items()}
-
-
-def _partition_holders(plan: CodePlan) -> Iterator[tuple[str, ...]]:
-    return (
-        plan.ring.owners(partition, plan.terms.holders) for partition in range(plan.ring.partitions)
-    )
 
 
 def _member_load(sizes: Iterable[tuple[CodePlan, int]]) -> Mapping[str, float]:
