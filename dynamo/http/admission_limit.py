@@ -13,6 +13,8 @@ from collections.abc import Callable, Container
 from math import inf
 from weakref import ref
 
+import attrs
+
 from dynamo.http.request import Request
 from dynamo.http.request_body import BufferedBody
 from dynamo.timeouts import REQUEST_S
@@ -34,6 +36,7 @@ SHORT_UPLOAD_BYTES = 8 * 1024 * 1024
 """A streamed upload of up to this size counts while the reactor lags."""
 
 
+@attrs.define(eq=False, repr=False, slots=False)
 class AdmissionLimit:
     """`running` holds all requests whose handlers have not finished.
 
@@ -41,19 +44,13 @@ class AdmissionLimit:
     `since_pause_s` the time since the last process pause.
     """
 
-    def __init__(
-        self,
-        running: Container[Request],
-        congestion_s: Callable[[], float],
-        since_pause_s: Callable[[], float],
-    ) -> None:
-        self._since_pause_s = since_pause_s
-        self._congestion_s = congestion_s
-        self._running = running
-        self._in_flight: list[tuple[ref[Request], float]] = []
-        self._completions: deque[float] = deque()
-        self.lagged_at = -inf
-        """When the reactor was last too busy to run the queue on time."""
+    _running: Container[Request]
+    _congestion_s: Callable[[], float]
+    _since_pause_s: Callable[[], float]
+    _in_flight: list[tuple[ref[Request], float]] = attrs.field(factory=list)
+    _completions: deque[float] = attrs.field(factory=deque)
+    lagged_at: float = -inf
+    """When the reactor was last too busy to run the queue on time."""
 
     def detect_process_pause(self) -> bool:
         """Check for a process pause, and return True if there was one recently."""

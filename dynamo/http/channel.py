@@ -33,7 +33,7 @@ from dynamo.http.port import Port
 from dynamo.http.request import Request
 from dynamo.http.request_body import UNREAD_MAX, BufferedBody, StreamingBody, incomplete_body_error
 from dynamo.http.request_head import RequestHead
-from dynamo.http.response_channel import FRESH_S, READ_BYTES, ResponseChannel
+from dynamo.http.response_channel import FRESH_S, READ_BYTES, ResponseChannel, close_now
 from dynamo.runtime import stalls
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -545,6 +545,13 @@ class Channel(ResponseChannel):
         else:
             is_waiting = self._partial_head is not None
         return self._progress.sender_stalls_at() if is_waiting else None
+
+    def close_now(self) -> None:
+        """Close an idle connection synchronously."""
+        if self._tcp is None:
+            self._close()
+        else:
+            close_now(self._tcp)
 
     def evict(self) -> None:
         """Disconnect a stalled client, responding with `Overloaded` if it is still sending."""

@@ -116,17 +116,14 @@ def error_message(error: BaseException) -> str:
 
 
 def describe_problem(error: BaseException) -> ProblemDocument:
-    status = error_status(error)
-    if status is None or not isinstance(error, DynamoError):
-        status = 500
-        code = DynamoError.code
-        detail = UNEXPECTED_DETAIL
-    else:
-        code = error.code
-        detail = error_message(error) or HTTPStatus(status).description
-    problem = ProblemDocument(PROBLEM_TYPE + code, HTTPStatus(status).phrase, status, detail, code)
-    problem.subject = error.subject if isinstance(error, DynamoError) else ""
-    return problem
+    if not isinstance(error, DynamoError):
+        error = DynamoError()
+    status = HTTPStatus(error.http_status or 500)
+    code = error.code if error.http_status else DynamoError.code
+    detail = error_message(error) or status.description
+    return ProblemDocument(
+        PROBLEM_TYPE + code, status.phrase, status.value, detail, code, error.subject
+    )
 
 
 def error_response(error: BaseException, path: bytes, node: str = "") -> HttpResponse:

@@ -183,27 +183,11 @@ class ResponseChannel(Protocol):
             timeout_ms = int(seconds * 1000)
             self._tcp.socket.setsockopt(socket.IPPROTO_TCP, option, timeout_ms)
 
-    def decide_keep_alive(self) -> bool:
-        """Return True if another request may follow on this connection."""
-        return self.persistent
-
     def abort(self) -> None:
         """Reset the connection, discarding unsent data."""
         transport: Any = self.transport
         transport.unregisterProducer()
         transport.abortConnection()
-
-    def loseConnection(self) -> None:
-        """Close the connection after everything that was written has been sent."""
-        transport: Any = self.transport
-        transport.loseConnection()
-
-    def close_now(self) -> None:
-        """Close an idle connection synchronously."""
-        if self._tcp is None:
-            self.loseConnection()
-        else:
-            close_now(self._tcp)
 
     def send_quick_ack(self) -> None:
         """Send an immediate TCP ACK for a possibly stale request.

@@ -46,23 +46,17 @@ class SpoolSlot:
     """Reference count: the upload, plus any I/O in flight."""
 
 
+@attrs.define(eq=False, repr=False)
 class Spool:
     """A temporary file for stalled uploads. `spare_bytes` is the disk space to leave free."""
 
-    def __init__(
-        self,
-        folder: Path,
-        in_thread: Executor,
-        random_bytes: Callable[[int], bytes],
-        spare_bytes: int = 0,
-    ) -> None:
-        self._folder = folder
-        self._in_thread = in_thread
-        self._random_bytes = random_bytes
-        self._file: IO[bytes] | None = None
-        self._spare_bytes = spare_bytes
-        # Allocate low offsets first, because some file systems lack sparse files.
-        self._free_slots = list(reversed(range(SLOTS_MAX)))
+    _folder: Path
+    _in_thread: Executor
+    _random_bytes: Callable[[int], bytes]
+    _spare_bytes: int = 0
+    _file: IO[bytes] | None = None
+    # Allocate low offsets first, because some file systems lack sparse files.
+    _free_slots: list[int] = attrs.field(factory=lambda: list(reversed(range(SLOTS_MAX))))
 
     async def put(self, pieces: Sequence[bytes]) -> SpoolSlot | None:
         """Write to a new slot, which the caller must `free`. Return None if full or on I/O
