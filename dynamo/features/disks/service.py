@@ -375,18 +375,13 @@ class _PendingChange:
         )
         if added_disk.index and not added_disk.id:
             added_disk = replace(added_disk, id=new_id())
-        stored_bytes = (
-            self._usages[name].stored
-            if (name := self._member_name(added_disk)) in self._usages
-            else 0
-        )
+        name = self._member_name(added_disk)
+        stored_bytes = self._usages[name].stored if name in self._usages else 0
         self._usages[name] = DiskUsage(probe.file_system, probe.free, stored_bytes)
-        if existing is not None and existing.size and name not in self._live_members:
-            disk_list = disk_list.put(
-                added_disk
-            )  # Only its process could tell how much it has stored.
-        else:
-            disk_list = self._measure(disk_list.put(added_disk), probe.file_system)
+        disk_list = disk_list.put(added_disk)
+        # Only the process of an existing disk can tell how much it has stored.
+        if existing is None or not existing.size or name in self._live_members:
+            disk_list = self._measure(disk_list, probe.file_system)
         added_disk = find_disk(disk_list, self._node, name)
         added_disk = replace(added_disk, size=self._change.size or added_disk.size)
         self._disk_list = disk_list.put(added_disk)
@@ -396,9 +391,8 @@ class _PendingChange:
 
     def _is_in_folder(self, disk: ListedDisk, folder: str) -> bool:
         if disk.index and disk.index not in self._unlabelled_indexes:
-            return has_label_of(disk, self._probes[folder]) or self._probes[
-                folder
-            ].member == self._member_name(disk)
+            probe = self._probes[folder]
+            return has_label_of(disk, probe) or probe.member == self._member_name(disk)
         return disk.folder == folder
 
     def _make_disk(self, folder: str) -> ListedDisk:
