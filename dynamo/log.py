@@ -87,10 +87,8 @@ class LogOutput(io.TextIOBase):
             try:
                 self._prepare_write(len(data))
                 if self._dropped_lines:
-                    self._write_all(
-                        b"(%d lines are missing here: %s)\n"
-                        % (self._dropped_lines, _encode_last_error())
-                    )
+                    note = f"({self._dropped_lines} lines are missing here: {_last_error})\n"
+                    self._write_all(note.encode("utf-8", "replace"))
                     self._dropped_lines = 0
                 self._write_all(data)
                 _last_error = ""
@@ -196,10 +194,6 @@ class LogFile(LogOutput):
     def _open(self) -> int:
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
         return os.open(self.path, flags, 0o600)
-
-
-def _encode_last_error() -> bytes:
-    return _last_error.encode("utf-8", "replace")
 
 
 txaio.use_twisted()

@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from dynamo.features.multicore.processes import LocalProcesses
 from dynamo.kernel.hosts import process_index_of
 from dynamo.ops.problems.rules.cluster_rules import urgency_key
-from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, Problem, TimedProblem
+from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, TimedProblem
 from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.runtime.outcomes import gather_results
 
@@ -119,17 +119,9 @@ class HostProblemCollector:
         return self.check.redundancy.tolerance()
 
     async def _encode_local_problems(self, _: str) -> bytes:
-        local_problems = [
-            timed_problem
-            for timed_problem in self.check.problems()
-            if is_process_local(timed_problem[0])
-        ]
-        return msgspec.json.encode(local_problems)
-
-
-def is_process_local(problem: Problem) -> bool:
-    """Return True if a problem may be visible only to the process that detected it."""
-    return problem.code in PER_PROCESS_CODES or problem.code in PER_HOST_CODES
+        """Return the problems that may be visible only to this process."""
+        codes = PER_PROCESS_CODES | PER_HOST_CODES
+        return msgspec.json.encode([p for p in self.check.problems() if p[0].code in codes])
 
 
 def merge_problems(by_process: Iterable[Iterable[TimedProblem]]) -> list[TimedProblem]:

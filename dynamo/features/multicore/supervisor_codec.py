@@ -48,12 +48,10 @@ def _to_json(value: Any) -> object:
     if isinstance(value, frozenset):
         return sorted(value)
     if isinstance(value, msgspec.Struct):
-        defaults = {field.name: field.default for field in msgspec.structs.fields(value)}
-        fields = msgspec.structs.asdict(value)
         return {
-            name: field_value
-            for name, field_value in fields.items()
-            if field_value != defaults[name]
+            field.name: getattr(value, field.name)
+            for field in msgspec.structs.fields(value)
+            if getattr(value, field.name) != field.default
         }
     return attrs.asdict(value, recurse=False)
 

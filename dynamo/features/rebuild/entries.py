@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import TypeVar
 
 import msgspec
 
@@ -17,10 +18,11 @@ PAUSE = ADMIN + "/rebuild-pause"
 HISTORY = ADMIN + "/evictions"
 WITHDRAWALS = ADMIN + "/withdrawals"
 
+T = TypeVar("T")
+
 
 def read_pause(coordinator: Coordinator) -> Pause:
-    entry = coordinator.buckets.table.get(PAUSE)
-    return msgspec.json.decode(entry.properties.entry, type=Pause) if entry.exists else Pause()
+    return _read_entry(coordinator, PAUSE, Pause)
 
 
 async def store_pause(coordinator: Coordinator, pause: Pause) -> None:
@@ -28,11 +30,7 @@ async def store_pause(coordinator: Coordinator, pause: Pause) -> None:
 
 
 def read_eviction_history(coordinator: Coordinator) -> EvictionHistory:
-    entry = coordinator.buckets.table.get(HISTORY)
-    if not entry.exists:
-        return EvictionHistory()
-    history = msgspec.json.decode(entry.properties.entry, type=EvictionHistory)
-    return history.without_expired(coordinator.wall_ms())
+    return _read_entry(coordinator, HISTORY, EvictionHistory).without_expired(coordinator.wall_ms())
 
 
 async def store_evictions(coordinator: Coordinator, units: Iterable[str]) -> None:
@@ -42,15 +40,17 @@ async def store_evictions(coordinator: Coordinator, units: Iterable[str]) -> Non
 
 
 def read_withdrawals(coordinator: Coordinator) -> WithdrawalHistory:
-    entry = coordinator.buckets.table.get(WITHDRAWALS)
-    if not entry.exists:
-        return WithdrawalHistory()
-    return msgspec.json.decode(entry.properties.entry, type=WithdrawalHistory)
+    return _read_entry(coordinator, WITHDRAWALS, WithdrawalHistory)
 
 
 async def store_withdrawals(coordinator: Coordinator, history: WithdrawalHistory) -> None:
     if history != read_withdrawals(coordinator):
         await _store_entry(coordinator, WITHDRAWALS, history)
+
+
+def _read_entry(coordinator: Coordinator, name: str, kind: type[T]) -> T:
+    entry = coordinator.buckets.table.get(name)
+    return msgspec.json.decode(entry.properties.entry, type=kind) if entry.exists else kind()
 
 
 async def _store_entry(coordinator: Coordinator, name: str, content: msgspec.Struct) -> None:

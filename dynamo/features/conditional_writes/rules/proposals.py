@@ -113,11 +113,7 @@ def refusal_id(write_id: bytes, refusal: Refusal) -> bytes:
 
 def earlier_refusal(record: Record, write_id: bytes) -> Refusal | None:
     """Return why an earlier attempt of a request was rejected, or None."""
-    return next(
-        (
-            refusal
-            for refusal in _REFUSAL_PREFIXES
-            if refusal_id(write_id, refusal) in record.replaced
-        ),
-        None,
-    )
+    for refusal in _REFUSAL_PREFIXES:
+        if refusal_id(write_id, refusal) in record.replaced:
+            return refusal
+    return None

@@ -223,9 +223,8 @@ class WorkerConnection:
         except BlockingIOError:
             return
         except OSError:
-            size = 0
-            ancillary_data = []
-            flags = 0
+            self.connectionLost()
+            return
         for _, _, handles in ancillary_data:
             self.handles += array("i", handles)
         if not size or flags & _LOST_HANDLES:

@@ -63,9 +63,8 @@ class OwnerFinder:
         name, _, key = head.path[1:].partition(b"/")
         bucket = self._find_bucket(name)
         if bucket is None:
-            return self._find_bucket(head.fields.get(b"host", b"").partition(b".")[0]), head.path[
-                1:
-            ]
+            subdomain = head.fields.get(b"host", b"").partition(b".")[0]
+            return self._find_bucket(subdomain), head.path[1:]
         return bucket, key
 
     def _find_bucket(self, name: bytes) -> Bucket | None:

@@ -59,29 +59,24 @@ class ForwardedRequest:
     """Sequence number of a forwarded write, or 0 if the request can safely be retried elsewhere."""
 
 
+@attrs.define(eq=False, repr=False)
 class ForwardingClient:
     """A forwarding client for another local process. `may_be_up()` is its gossip liveness."""
 
-    def __init__(
-        self,
-        address: str,
-        reactor: IDescriptorReactor,
-        budget: MemoryBudget,
-        may_be_up: Callable[[], bool],
-    ) -> None:
-        self._may_be_up = may_be_up
-        self._address = address
-        self._reactor = reactor
-        self._budget = budget
-        self._link: links.WorkerConnection | None = None
-        self._forwarded: dict[int, ForwardedRequest] = {}
-        self._last_number = 0
-        self._tickets: TicketSemaphore | None = None
-        self._last_ticket = 0
-        self._has_overdue_timer = self._is_overdue = False
-        self._next_attempt_at = 0.0
-        self.down_since: float | None = None
-        """When the process was first found down, or None if it is up."""
+    _address: str
+    _reactor: IDescriptorReactor
+    _budget: MemoryBudget
+    _may_be_up: Callable[[], bool]
+    _link: links.WorkerConnection | None = None
+    _forwarded: dict[int, ForwardedRequest] = attrs.field(factory=dict)
+    _last_number: int = 0
+    _tickets: TicketSemaphore | None = None
+    _last_ticket: int = 0
+    _has_overdue_timer: bool = False
+    _is_overdue: bool = False
+    _next_attempt_at: float = 0.0
+    down_since: float | None = None
+    """When the process was first found down, or None if it is up."""
 
     def check_available(self) -> bool:
         """Return True if the process can take a request now. Connect to it if necessary."""
@@ -287,28 +282,22 @@ class ForwardingClient:
                 request.abort()
 
 
+@attrs.define(eq=False, repr=False)
 class RequestForwarder:
     """Intercepts requests to `sites` before routing, to forward them. `s3` is the S3 site, if
     any."""
 
-    def __init__(
-        self,
-        sites: Sequence[Site],
-        s3: Site | None,
-        finder: OwnerFinder,
-        token: str,
-        reactor: IDescriptorReactor,
-    ) -> None:
-        self._sites = sites
-        self._s3 = s3
-        self._finder = finder
-        self._token = token
-        self._reactor = reactor
-        self._clients: dict[str, ForwardingClient] = {}
-        self.failing_processes: Container[str] = ()
-        """The processes whose disks have faults. They get no requests."""
-        self.allows_keep_alive = True
-        """False to disable keep-alive, so that clients reconnect to another process."""
+    _sites: Sequence[Site]
+    _s3: Site | None
+    _finder: OwnerFinder
+    _token: str
+    _reactor: IDescriptorReactor
+    _clients: dict[str, ForwardingClient] = attrs.field(factory=dict)
+    failing_processes: Container[str] = ()
+    """The processes whose disks have faults. They get no requests."""
+
+    allows_keep_alive: bool = True
+    """False to disable keep-alive, so that clients reconnect to another process."""
 
     def serve(self, request: Request) -> None:
         """Forward a request to its file's owner, wait for that owner, or serve it locally."""
