@@ -273,7 +273,7 @@ class DurabilityChecker:
             self.purged_writes[write] = None
         if write.stored_at == inf:  # Its acknowledgment may still arrive.
             write.damaged_at = inf
-        if inspector.count_parts(number, drives) < inspector.count_parts(number, drives_before):
+        if inspector.has_lost_parts(number, drives_before, drives):
             self.revived_writes.pop(write, None)
         if write.informed_hosts or inspector.has_removal(number, drives_before):
             write.informed_hosts -= hosts
@@ -282,11 +282,11 @@ class DurabilityChecker:
         is_excusable = cause != "removal" or write.file.bucket.w == 1 or write.damaged_at > -inf
         if not is_excusable or write.stored_at == inf:
             return
-        if inspector.count_parts(number, drives) < inspector.count_parts(number, drives_before):
+        if inspector.has_lost_parts(number, drives_before, drives):
             write.damaged_at = self._world.elapsed()
         # Unreferenced chunks from abandoned transfers do not count, since they expire.
         numbers = [number, *([write.successor.number] if write.successor else ())]
-        if not any(is_recoverable(n, inspector.list_holders(n, drives)) for n in numbers):
+        if not any(inspector.is_self_sufficient(n, drives) for n in numbers):
             # A corrupt file must stay listed, until its record is lost with a disk.
             had_record = any(number in drive.writes for drive in drives_before)
             has_lost_record = had_record and not any(number in drive.writes for drive in drives)

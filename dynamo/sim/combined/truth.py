@@ -55,6 +55,9 @@ class DriveContents:
     set_aside: set[int] = attrs.field(factory=set)
     """The writes that only set-aside files have, which wait for the operator."""
 
+    coded_writes: set[int] = attrs.field(factory=set)
+    """The writes whose records here have released their chunks in favor of fragments."""
+
     rounds: dict[tuple[int, int], JournalRound] = attrs.field(factory=dict)
     """The rounds of the purge journal, by generation and id."""
 
@@ -148,6 +151,19 @@ class DriveInspector:
             or any(fragment.key in keys for fragment in drive.fragments.get(content, ()))
         ]
 
+    def is_self_sufficient(self, number: int, drives: Sequence[DriveContents]) -> bool:
+        """Return True if a write is recoverable without the chunks that only its copies keep."""
+        content = self.contents_by_write.get(number, ())
+        keys = {key for key, _, _ in self._dots.get(number, ())}
+        holders = []
+        for drive in self.list_holders(number, drives):
+            if number in drive.coded_writes:
+                fragments = (f for f in drive.fragments.get(content, ()) if f.key in keys)
+                own_chunks = set().union(*(fragment.own_chunks for fragment in fragments))
+                drive = attrs.evolve(drive, chunks=own_chunks & drive.chunks)
+            holders.append(drive)
+        return is_recoverable(number, holders)
+
     def list_own_chunks(self, number: int, drive: DriveContents) -> set[bytes]:
         """Return a write's chunks on a drive, except those that it has only for a copy."""
         chunks = drive.chunks_of(self.contents_by_write.get(number, ()))
@@ -170,10 +186,17 @@ class DriveInspector:
             chunks.update(self._record_chunks.get(row, ()), self._fragment_chunks.get(row, ()))
         return chunks
 
-    def count_parts(self, number: int, drives: Sequence[DriveContents]) -> int:
-        """Count the records and chunks of a write on all drives."""
+    def has_lost_parts(
+        self, number: int, before: Sequence[DriveContents], after: Sequence[DriveContents]
+    ) -> bool:
+        """Return True if the drives have fewer records or chunks of a write than before.
+
+        Both count separately, because a restore may bring back the chunks of a copy's source.
+        """
         content = self.contents_by_write.get(number, ())
-        return sum((number in drive.writes) + len(drive.chunks_of(content)) for drive in drives)
+        records = [sum(number in drive.writes for drive in drives) for drives in (before, after)]
+        chunks = [sum(len(d.chunks_of(content)) for d in drives) for drives in (before, after)]
+        return records[1] < records[0] or chunks[1] < chunks[0]
 
     def describe_copies(self, number: int, drives: Sequence[DriveContents]) -> str:
         """Describe which parts of a write each drive stores."""
@@ -229,6 +252,8 @@ class DriveInspector:
             # The marker of an incomplete upload has the metadata of its file.
             if (number := self._number_of(key, version)) and not key.startswith(b"\0"):
                 contents.writes[number] = self.contents_by_write[number] = version.chunks
+                if version.coded:
+                    contents.coded_writes.add(number)
                 self._dots.setdefault(number, set()).add((key, version.actor, version.counter))
         for row, data in view.scan(fragment_rows.FRAGMENTS, b""):
             if fragment := FRAGMENT.decode_intact(row, data):
