@@ -68,9 +68,9 @@ class AuditLog:
 
     _dropped_count: int = 0
     _fault: str = ""
-    _error_number: int | None = None
     """The last write error, or ""."""
 
+    _error_number: int | None = None
     _has_unmarked_loss: bool = False
 
     def __attrs_post_init__(self) -> None:

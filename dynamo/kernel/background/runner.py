@@ -367,7 +367,7 @@ class Runner:
     def _begin(self, run: ScheduledTask) -> None:
         run.woken = False
         rename_current_call(run.task.name)  # Attributes a slow reactor iteration to this task.
-        # `run.running` is set before the step starts, because a step may wake its own task.
+        # `run.current_step` is set before the step starts, because a step may wake its own task.
         start: Deferred[ScheduledTask] = Deferred()
         run.current_step = start.addCallback(
             lambda run: Deferred.fromCoroutine(self._run_step(run))

@@ -52,7 +52,7 @@ class ZipEntry:
     """Offset of the local file header in the archive."""
 
     content_bytes: int = 0
-    """Bytes passed to `pack` so far."""
+    """Bytes passed to `frame_stored_blocks` so far."""
 
     _packed_bytes: int = 0
     _crc: int = 0
