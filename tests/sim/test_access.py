@@ -42,7 +42,7 @@ class KeyCluster:
         make_bucket(self.world)
         keys, now = keys_of(self.world, "n1"), self.world.hosts["n1"].wall_clock()
         self.key_id = keys.table.first_key
-        self._secret = keys.secret_of(self.key_id, now)
+        self._secret = keys.secrets_of(self.key_id, now)[0]
 
     def ask(self, name: str, ended: float = 0.0) -> int:
         """Read a file through a node, with a link that the key has signed. Return the status.
@@ -175,7 +175,7 @@ def test_a_cluster_is_given_a_secret_and_then_another_one_without_downtime() -> 
             world.run_for(6)
             assert cluster.get("k", at=name).siblings == [f"{number} {name} {other}".encode()]
             for each in names:
-                assert keys_of(world, each).secret_of(key.id, 0.0) == key.secret
+                assert keys_of(world, each).secrets_of(key.id, 0.0)[0] == key.secret
             views = [world.node(each).view for each in names]
             assert all(view.is_healthy(each) for view in views for each in names)
     for sealing in keys_of(world, "n1").sealing._wrapped_keys.values():

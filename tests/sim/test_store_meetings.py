@@ -335,7 +335,9 @@ def test_consent_keeps_the_named_side_and_existing_locks(asked, trial_is_older):
     for machine in (*real, TRIAL):
         lasting_settings = {"versioning": "Enabled", "object-lock": "on"}
         assert settings_of(machines, machine) == settings | lasting_settings
-        assert node(machines, machine).features.access.keys.secret_of("root", 0) == "root-secret"
+        assert (
+            node(machines, machine).features.access.keys.secrets_of("root", 0)[0] == "root-secret"
+        )
         assert machines.get(machine, "docs/own").body == b"own"
         assert not find_collision(machines, machine)
     machines.put(1, "docs/new", b"new")
@@ -616,7 +618,7 @@ def test_a_deployment_ends_as_one_store_in_each_start_order(deployment, order):
     assert any("through" in path for path in files)
     assert "lifecycle" in settings_of(machines, 1)
     check_one_store(machines, ALL, files, settings_of(machines, 1))
-    assert node(machines, 1).features.access.keys.secret_of("shop", 0) == "s" * 20
+    assert node(machines, 1).features.access.keys.secrets_of("shop", 0)[0] == "s" * 20
 
 
 @long

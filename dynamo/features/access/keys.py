@@ -404,9 +404,6 @@ class AccessKeyManager:
         with suppress(NoSuchBucket, ResultReplaced):
             await self.buckets.delete(right.entry_name, attempt=attempt, client_left=client_left)
 
-    def secret_of(self, key_id: str, now: float) -> str:
-        return self.secrets_of(key_id, now)[0]
-
     def secrets_of(self, key_id: str, now: float) -> tuple[str, ...]:
         """Return a key's valid secrets at Unix time `now`, the current one first.
 

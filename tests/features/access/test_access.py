@@ -553,7 +553,7 @@ def test_only_existing_keys_get_permissions() -> None:
     with pytest.raises(NoSuchKey):
         node.allow(node.held["revoked"], "read")
     with pytest.raises(AccessDenied):
-        node.keys.secret_of(node.held["revoked"].id, 0.0)
+        node.keys.secrets_of(node.held["revoked"].id, 0.0)
 
 
 def test_secret_sent_over_an_insecure_connection_is_rejected() -> None:

@@ -19,6 +19,7 @@ from dynamo.features.access.rules.bucket_policy import (
 from dynamo.features.access.rules.patterns import matches_pattern
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.statements import PolicyRequest, Verdict
+from tests.support.policies import verdict_of
 
 KEYS = ("DKA", "DKB", None)
 ACTIONS = ("GetObject", "PutObject", "ListBucket")
@@ -39,8 +40,8 @@ def ask(
     text: str, action: str = "GetObject", resource: str = "album/a", key_id: str | None = None
 ) -> Verdict:
     """Return what a policy says about a request without values for conditions."""
-    return parse_policy(text, "album").verdict(
-        PolicyRequest(key_id, action, resource, lambda _: ())
+    return verdict_of(
+        parse_policy(text, "album"), PolicyRequest(key_id, action, resource, lambda _: ())
     )
 
 
@@ -197,7 +198,7 @@ def test_a_condition_is_compared_with_the_value_of_the_request(
     for given_value in (*value, None):
         values = defaultdict(list, {} if given_value is None else {key: [given_value]})
         question = PolicyRequest(None, "GetObject", "album/a", values.__getitem__)
-        found.append(parse_policy(text, "album").verdict(question))
+        found.append(verdict_of(parse_policy(text, "album"), question))
     assert found == verdicts.split()
 
 
@@ -205,7 +206,7 @@ def test_conditions_on_several_values() -> None:
     def verdict(operator: str, *tags: str) -> str:
         text = policy(statement(Condition={operator: {"s3:RequestObjectTagKeys": ["a", "b"]}}))
         question = PolicyRequest(None, "GetObject", "album/a", lambda _: tags)
-        return parse_policy(text, "album").verdict(question)
+        return verdict_of(parse_policy(text, "album"), question)
 
     assert verdict("ForAllValues:StringEquals", "a", "b") == "allow"
     assert verdict("ForAllValues:StringEquals", "a", "c") == "silent"
@@ -240,7 +241,7 @@ def test_variables_stand_for_values_of_the_request(
         for text in filter(None, (fitting, other)):
             given_values = defaultdict(list, {**values, "s3:versionid": [text]})
             question = PolicyRequest("a*", "GetObject", f"album/{text}", given_values.__getitem__)
-            found.append(parsed.verdict(question))
+            found.append(verdict_of(parsed, question))
     assert found == (["silent"] * 2 if fitting is None else ["allow", "silent"] * 2)
 
 
@@ -257,7 +258,7 @@ def test_a_condition_without_a_value_for_its_variable() -> None:
         change = {"Condition": {operator: {"s3:prefix": "${aws:username}"}}}
         values = defaultdict(list, {"s3:prefix": ["a"]})
         question = PolicyRequest(None, "GetObject", "album/a", values.__getitem__)
-        return parse_policy(policy(statement(**change)), "album").verdict(question)
+        return verdict_of(parse_policy(policy(statement(**change)), "album"), question)
 
     assert verdict("StringEquals") == verdict("StringLike") == "silent"
     assert verdict("StringNotEquals") == verdict("StringNotLike") == "allow"
@@ -270,7 +271,7 @@ def test_tag_matching_is_case_sensitive() -> None:
     question = PolicyRequest(
         None, "GetObject", "album/a", {"s3:existingobjecttag/Team": ["x"]}.__getitem__
     )
-    assert parse_policy(text, "album").verdict(question) == "allow"
+    assert verdict_of(parse_policy(text, "album"), question) == "allow"
 
 
 @pytest.mark.parametrize(

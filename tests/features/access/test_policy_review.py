@@ -11,6 +11,7 @@ from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.policy_review import list_changed_semantics, list_warnings
 from dynamo.features.access.rules.statements import PolicyRequest
 from tests.features.access.policies import allow, document
+from tests.support.policies import verdict_of
 
 KMS_KEY = "arn:aws:kms:us-east-1:1:key/a"
 
@@ -44,7 +45,7 @@ def parse(**change):
 def test_the_s3_part_of_an_aws_policy_works(change):
     policy = parse(**change)
     verdicts = [
-        policy.verdict(PolicyRequest("app", action, "box/a", lambda _: ["1.3"]))
+        verdict_of(policy, PolicyRequest("app", action, "box/a", lambda _: ["1.3"]))
         for action in ("GetObject", "PutObject")
     ]
     assert verdicts == ["allow", "silent"]

@@ -14,6 +14,7 @@ from dynamo.features.access.rules.statements import PolicyRequest
 from dynamo.features.backup.permissions import settings, statements
 from tests.features.backup.conftest import Operator
 from tests.features.backup.secured import Secured, catalogs_of_release_0_4, statement
+from tests.support.policies import verdict_of
 from tests.support.receiver import URL
 from tests.support.s3 import ADMIN, WITH_KEYS
 from tests.support.sites import Site
@@ -284,7 +285,8 @@ def verdicts(found, bucket):
         for file in ("a", "b", "aa", "ba", "b/a", "ab/a", "a/b/a", "/a")
     ]
     return [
-        {"deny": -1, "silent": 0, "allow": 1}[policy.verdict(q)] if policy else 0 for q in questions
+        {"deny": -1, "silent": 0, "allow": 1}[verdict_of(policy, q)] if policy else 0
+        for q in questions
     ]
 
 

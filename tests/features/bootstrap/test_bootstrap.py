@@ -49,7 +49,7 @@ def test_nodes_that_start_together_make_one_key_and_a_second_start_changes_nothi
     cluster.pass_time(3)
     for node in cluster.up:
         keys = node.access_setup.keys
-        assert (list(keys.table.keys), keys.secret_of("a.b/c", 0)) == (["a.b/c"], SECRET)
+        assert (list(keys.table.keys), keys.secrets_of("a.b/c", 0)[0]) == (["a.b/c"], SECRET)
         assert keys.table.rights() == [Right(ALL_BUCKETS, "a.b/c", "owner")]
         assert node.buckets.get("photos").properties.owner == "a.b/c"
     before = cluster.nodes["n1"].buckets.digest()
@@ -70,7 +70,7 @@ def test_a_start_undoes_neither_a_rotation_nor_a_revocation() -> None:
     new = cluster.run(keys.rotate("a.b/c", None, 0))
     start(cluster, "n1")
     keys = cluster.nodes["n1"].access_setup.keys
-    assert (keys.secret_of("a.b/c", 0), codes(cluster, "n1")) == (new.secret, ["bootstrap_key"])
+    assert (keys.secrets_of("a.b/c", 0)[0], codes(cluster, "n1")) == (new.secret, ["bootstrap_key"])
     cluster.run(keys.revoke("a.b/c"))
     start(cluster, "n1")
     assert (cluster.nodes["n1"].access_setup.keys.table.keys, codes(cluster, "n1")) == (

@@ -37,7 +37,7 @@ def test_secrets_stay_readable_if_two_nodes_make_a_sealing_key_at_once() -> None
     made = (cluster.wait(first), second)
     cluster.pass_time(5)
     for each in keys.values():
-        assert [each.secret_of(key.id, 0.0) for key in made] == [key.secret for key in made]
+        assert [each.secrets_of(key.id, 0.0)[0] for key in made] == [key.secret for key in made]
 
 
 def test_a_file_can_be_read_later_if_its_sealing_key_has_not_arrived_yet() -> None:

@@ -54,14 +54,14 @@ def test_a_wrong_secret_is_an_error_and_the_right_one_heals_it(
     assert REMEDY in problem.says
     keys = single.nodes["n1"].access_setup.keys
     with pytest.raises(NotReady, match=REMEDY):
-        keys.secret_of("root", 0)
+        keys.secrets_of("root", 0)
     with pytest.raises(NotReady, match=REMEDY):
         single.run(keys.make("other", None, create_buckets=False))
     assert single.nodes["n1"].buckets.digest() == digest
 
     assert start_alone(single, OLD, access="keys") is None
     assert "cluster_secret_wrong" not in list_problems(single)
-    assert single.nodes["n1"].access_setup.keys.secret_of("root", 0) == BOOTSTRAP["key_secret"]
+    assert single.nodes["n1"].access_setup.keys.secrets_of("root", 0)[0] == BOOTSTRAP["key_secret"]
 
 
 def test_a_node_that_needs_no_keys_reports_the_error_and_stays_ready(single: GossipCluster) -> None:
@@ -136,7 +136,7 @@ def test_a_manual_rotation_raises_no_alarm(tmp_path: Path, monkeypatch: pytest.M
     for name in NAMES:
         keys = cluster.world.node(name).access_setup.keys
         assert list(keys.sealing.cluster_secrets) == [NEW]
-        assert keys.secret_of(cluster.key.id, 0) == cluster.key.secret
+        assert keys.secrets_of(cluster.key.id, 0)[0] == cluster.key.secret
     assert list(tmp_path.iterdir()) == []
 
 

@@ -64,7 +64,7 @@ class Rotating(Cluster):
         for name in names:
             keys = self.world.node(name).access_setup.keys
             assert self.part(name).local_secrets.current.secrets == (new,) != (OLD,)
-            assert keys.secret_of(self.key.id, 0) == self.key.secret
+            assert keys.secrets_of(self.key.id, 0)[0] == self.key.secret
             assert all(unwrap(each, [new]) for each in keys.sealing._wrapped_keys.values())
         return new
 

@@ -328,10 +328,6 @@ class Policy:
     def denies_everything(self) -> bool:
         return any(statement.denies_everything for statement in self.statements)
 
-    def verdict(self, request: PolicyRequest) -> Verdict:
-        statement = self.find(request)
-        return "silent" if statement is None else statement.effect
-
     def find(self, request: PolicyRequest) -> Statement | None:
         """Return the deciding statement: the first Deny that applies, or else the first Allow."""
         first_allow = None
