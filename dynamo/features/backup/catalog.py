@@ -94,7 +94,7 @@ class CatalogService:
         """
         coordinator = self.coordinator
         coordinator.replicas.require_joined()
-        await coordinator.buckets.register.merge_majority(self._deadline())
+        await coordinator.buckets.register.merge_majority(coordinator.buckets.make_deadline())
         table = coordinator.buckets.table
         states, segments = await read_table(table, coordinator.clock, request)
         buckets = [state for state in states if state.exists and not state.is_system_entry]
@@ -139,9 +139,6 @@ class CatalogService:
         if bucket.bucket_id != request.bucket_id:
             raise NoSuchBucket(request.bucket)
         return bucket
-
-    def _deadline(self) -> float:
-        return self.coordinator.clock.seconds() + self.coordinator.buckets.defaults.timeout
 
     def require_restore_support(self) -> None:
         """Raise unless this node has joined and all members run release 0.4 or later."""

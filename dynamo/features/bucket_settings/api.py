@@ -14,7 +14,6 @@ from dynamo.features.bucket_settings.permissions import require_change, select_r
 from dynamo.features.bucket_settings.rules.request import SettingsChange
 from dynamo.features.bucket_settings.rules.values import Replication, Settings, describe_settings
 from dynamo.features.tags.rules import InvalidTags
-from dynamo.features.versioning.api import decode_bucket_name
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, describe, documented
@@ -23,6 +22,7 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.quorum_options import resolve_options
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, BucketProperties
+from dynamo.kernel.model.names import decode_bucket
 from dynamo.rest.bucket_editor import BucketEditor
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import IDEMPOTENCY_HEADER, read_query
@@ -48,7 +48,7 @@ class SettingsApi:
     )
     async def get_settings(self, request: Request, bucket: str) -> HttpResponse:
         """Get a bucket's versioning, lifecycle, CORS, policy and other settings."""
-        name = decode_bucket_name(bucket)
+        name = decode_bucket(bucket)
         only = read_query(request, _ONLY).get("only")
         try:
             properties = (await self.coordinator.find_bucket(name)).properties
@@ -80,7 +80,7 @@ class SettingsApi:
     )
     async def change_settings(self, request: Request, bucket: str) -> HttpResponse:
         """Change the given bucket settings atomically."""
-        name = decode_bucket_name(bucket)
+        name = decode_bucket(bucket)
         changes = await read_json(request, SettingsChange, DOCUMENTS_BYTES_MAX)
         await self.coordinator.find_bucket(name)
         require_change(request, name, changes)

@@ -9,7 +9,6 @@ import msgspec
 
 from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
 from dynamo.features.deliveries.service import DeliveryService
-from dynamo.features.versioning.api import decode_bucket_name
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
@@ -17,6 +16,7 @@ from dynamo.http.routes import ApiRoutes
 from dynamo.http.shared_result import MAX_AGE_HEADER, SharedResult, read_max_age
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.metrics import Gauge
+from dynamo.kernel.model.names import decode_bucket
 
 _LABELS = ("kind", "target")
 
@@ -52,7 +52,7 @@ class DeliveriesApi:
     )
     async def list_deliveries(self, request: Request, bucket: str) -> HttpResponse:
         """Get the state of the webhooks and mirrors of a bucket."""
-        source = await self.coordinator.find_bucket(decode_bucket_name(bucket))
+        source = await self.coordinator.find_bucket(decode_bucket(bucket))
         return json_response(_Deliveries(await self.deliveries.read_statuses(source.name)))
 
 

@@ -11,13 +11,12 @@ from msgspec import UNSET, UnsetType
 from dynamo.errors import AccessDenied, BadRequest
 from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.rules.changes import PAGE_MAX, Change, PositionExpired
-from dynamo.features.versioning.api import decode_bucket_name
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.model.formats.authors import Author
-from dynamo.kernel.model.names import check_prefix
+from dynamo.kernel.model.names import check_prefix, decode_bucket
 from dynamo.rest.parameters import (
     PAGE_LIMIT,
     PREFIX_PARAMETER,
@@ -92,7 +91,7 @@ class ChangesApi:
         if request.access.kind == "nobody":
             # Anonymous clients must not make nodes retain logs and tombstones.
             raise AccessDenied("access_denied", "Reading the change feed requires an access key.")
-        name = decode_bucket_name(bucket)
+        name = decode_bucket(bucket)
         params = read_query(request, _PARAMETERS)
         wait = params.get("wait", "0")
         prefix = check_prefix(params.get("prefix", ""))

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from dynamo.errors import Corrupt
 from dynamo.features.lifecycle.rules import LIFECYCLE
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
+from dynamo.kernel.storage.disk.engine import Transaction, View, scan_prefix
 from dynamo.kernel.storage.row_codec import RowCodec
 
 _PREFIX = b"lifecycle:"
@@ -34,7 +34,7 @@ def rules_digest(bucket: Bucket) -> bytes:
 def read_cursors(view: View) -> dict[bytes, ScanCursor]:
     """Return the stored cursors by bucket id. Corrupt ones are skipped, which causes a new scan."""
     cursors = {}
-    for row, data in view.scan("meta", _PREFIX, prefix_upper_bound(_PREFIX)):
+    for row, data in scan_prefix(view, "meta", _PREFIX):
         with suppress(Corrupt):
             cursors[row.removeprefix(_PREFIX)] = ScanCursor(*_ROW.decode(row, data))
     return cursors

@@ -9,13 +9,13 @@ from dynamo.errors import OperationRefused
 from dynamo.features.merge_conflicts.consent import MergeConsentService, MergePreview, NoCollision
 from dynamo.features.merge_conflicts.rules import Choice
 from dynamo.features.merge_conflicts.service import MergeConflictService, NoMergeConflict
-from dynamo.features.versioning.api import decode_bucket_name
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.merge_conflicts import SettingDifference, list_open_differences
+from dynamo.kernel.model.names import decode_bucket
 from dynamo.rest.bucket_editor import BucketEditor
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
@@ -97,7 +97,7 @@ class MergeConflictsApi:
     async def get_merge_conflict(self, request: Request, bucket: str) -> HttpResponse:
         """List the settings in which a bucket differed between two merged clusters."""
         read_query(request, NO_PARAMETERS)
-        state = await self.service.find_bucket(decode_bucket_name(bucket))
+        state = await self.service.find_bucket(decode_bucket(bucket))
         return json_response(_MergeDifferences(list_open_differences(state.properties)))
 
     @app.route("/v1/merge-conflicts/<bucket>", methods=["POST"])
@@ -112,7 +112,7 @@ class MergeConflictsApi:
         """Apply the settings of one of two merged clusters to all files of a bucket."""
         read_query(request, NO_PARAMETERS)
         choice = await read_json(request, _MergeChoice)
-        state = await self.service.find_bucket(decode_bucket_name(bucket))
+        state = await self.service.find_bucket(decode_bucket(bucket))
         with BucketEditor(self.coordinator, request, state.name).report_recovery():
             await self.service.settle(state, choice.keep)
         return json_response(choice)

@@ -17,14 +17,13 @@ from dynamo.features.restore.service import (
     authorize_change,
     require_versioning,
 )
-from dynamo.features.versioning.api import decode_bucket_name
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import FILE_WRITE, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.formats.versions import is_version_id
-from dynamo.kernel.model.names import check_key
+from dynamo.kernel.model.names import check_key, decode_bucket
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import Timestamp
 from dynamo.text.timestamps import read_timestamp_range, timestamp
@@ -99,7 +98,7 @@ class RestoreApi:
 
         A restore only adds versions, and is safe to repeat. A large prefix takes several requests.
         """
-        name = decode_bucket_name(bucket)
+        name = decode_bucket(bucket)
         params = await read_json(request, _RestoreJson)
         _check_params(params)
         request.audit_note = AuditNote(bucket=name, key=params.key or "")

@@ -23,12 +23,7 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.formats.authors import Author, author_of
 from dynamo.kernel.model.formats.versions import is_version_id, supports_object_lock
-from dynamo.kernel.model.names import (
-    check_bucket,
-    decode_bucket,
-    decode_key,
-    decode_path,
-)
+from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.rest.listed_locks import ListedLocks, LockViewer
 from dynamo.rest.parameters import (
     NEXT_PAGE,
@@ -253,10 +248,6 @@ class VersionsApi:
             if file.is_latest and file.is_delete_marker and file.key in restorable_keys
         ]
         return _DeletedPageJson(state, objects, deleted_prefixes, next_key or None)
-
-
-def decode_bucket_name(path_segment: str) -> str:
-    return check_bucket(decode_path(path_segment.encode()))
 
 
 def _version_json(file_version: FileVersion, date_ms: int) -> _VersionJson:

@@ -15,7 +15,7 @@ import msgspec
 from dynamo.features.versioning.deleted_runs import TombstoneRangeIndex
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, record_key, stamp_of
 from dynamo.kernel.model.record import EMPTY, Record
-from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
+from dynamo.kernel.storage.disk.engine import Transaction, View, scan_prefix
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.record_rows import RECORDS, decode_owned
@@ -82,10 +82,7 @@ def read_count(view: View, bucket_id: bytes) -> VersionCount | None:
 
 
 def list_counted_buckets(view: View) -> list[bytes]:
-    return [
-        row.removeprefix(_ROW_PREFIX)
-        for row, _ in view.scan("meta", _ROW_PREFIX, prefix_upper_bound(_ROW_PREFIX))
-    ]
+    return [row.removeprefix(_ROW_PREFIX) for row, _ in scan_prefix(view, "meta", _ROW_PREFIX)]
 
 
 def update_counts(

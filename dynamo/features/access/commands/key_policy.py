@@ -110,7 +110,7 @@ def _send_policy(client: NodeClient, path: str, text: str) -> None:
 
 def _print_warnings(key_policy: Json | None) -> None:
     for warning in (key_policy or {}).get("warnings", ()):
-        click.echo(f"Warning: {escape_control_chars(warning)}", err=True)
+        warn(escape_control_chars(warning))
 
 
 def _print_policy(key_policy: Json | None, *, as_json: bool) -> None:

@@ -159,7 +159,7 @@ class PermissionChangeApplier:
             return "restored" if is_repeated else "differs"
         state = _supersede(existing, desired)
         buckets.limits.require_capacity(buckets.table.live, buckets.table.sizes, existing, state)
-        await buckets.register.publish(state, self._deadline())
+        await buckets.register.publish(state, buckets.make_deadline())
         return "restored"
 
     def _check_key(self, entry: EntryState) -> None:
@@ -197,7 +197,7 @@ class PermissionChangeApplier:
             return state.change(stamp, properties)
 
         read = partial(buckets.read_latest, bucket.name)
-        await buckets.ballots.change(bucket, derive, self._deadline(), read)
+        await buckets.ballots.change(bucket, derive, buckets.make_deadline(), read)
 
     async def retire_token(self, digest: str) -> Literal["restored", "differs"]:
         """Record that an admin token was replaced. Return "differs" if the cluster is using it."""
@@ -225,9 +225,6 @@ class PermissionChangeApplier:
         """Record the source cluster's newest snapshot time, to detect outdated backups later."""
         content = BucketProperties(entry=b"%d" % time_ms)
         await self.buckets.create_or_update(f"{RESTORED_PREFIX}{birth}", content, change=True)
-
-    def _deadline(self) -> float:
-        return self.buckets.clock.seconds() + self.buckets.defaults.timeout
 
 
 def _supersede(existing: Bucket, desired: EntryState) -> Bucket:

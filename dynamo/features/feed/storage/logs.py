@@ -28,7 +28,7 @@ from dynamo.features.feed.rules.replica_states import VERSIONS
 from dynamo.features.feed.storage.files import newest_versions
 from dynamo.kernel.model.formats.versions import stamp_of
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bound
+from dynamo.kernel.storage.disk.engine import Transaction, View, scan_prefix
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.hooks import RecordChange
 from dynamo.kernel.storage.row_codec import RowCodec
@@ -138,7 +138,7 @@ def old_rows(view: View, bucket_id: bytes, before_ms: int) -> list[bytes]:
 
 def next_rows_to_drop(view: View, bucket_id: bytes) -> list[bytes]:
     """Return the next rows to delete when dropping a log. The head is first, to stop logging."""
-    rows = view.scan(FEEDS, bucket_id, prefix_upper_bound(bucket_id))
+    rows = scan_prefix(view, FEEDS, bucket_id)
     return [bucket_id + _HEAD, *(row for row, _ in islice(rows, DROPPED_MAX))]
 
 
