@@ -18,7 +18,6 @@ from shlex import quote
 from typing import Any
 
 import attrs
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.config.first_start import Preparation
@@ -161,7 +160,7 @@ class AccessBootstrapTask:
                 await deliver_token(self.view, self.clock, token)
 
     def handlers(self) -> dict[Any, Any]:
-        return {TokenDelivery: lambda op: Deferred.fromCoroutine(self._update_token_file(op.token))}
+        return {TokenDelivery: lambda op: self._update_token_file(op.token)}
 
     async def _update_token_file(self, token: str) -> TokenReply:
         """Store the cluster's current token in `secrets/admin`, if this node keeps that file."""

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from functools import partial
 
 import attrs
-from twisted.internet.defer import Deferred
 
 from dynamo.features.aside import messages
 from dynamo.features.encryption.service import key_kind
@@ -42,8 +41,8 @@ class AsideService:
         return {
             messages.AsideList: lambda op: call(partial(self._list_page, op.start)),
             messages.AsideRead: lambda op: call(partial(self._read_file, op.id)),
-            messages.AsideDiscard: lambda op: Deferred.fromCoroutine(self._discard(op.stamp)),
-            messages.AsideResolve: lambda op: Deferred.fromCoroutine(self._resolve(op)),
+            messages.AsideDiscard: lambda op: self._discard(op.stamp),
+            messages.AsideResolve: self._resolve,
         }
 
     def problems(self) -> Iterator[Problem]:

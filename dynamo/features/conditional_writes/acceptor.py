@@ -9,11 +9,7 @@ An owner that may have lost Paxos state or records does not vote (see `take_over
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
-
 import attrs
-from twisted.internet.defer import Deferred
 
 from dynamo.errors import Corrupt, NoSuchBucket, NotReady
 from dynamo.features.conditional_writes.key_locks import KeyLocks
@@ -31,6 +27,7 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
 from dynamo.kernel.model.record import EMPTY, RecordId
 from dynamo.kernel.model.size_limits import RECORD_BYTES_MAX, estimate_record_size
+from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.facts import read_fact, write_fact
@@ -72,11 +69,11 @@ class Acceptor:
         self._bound = int.from_bytes(stored_bound or b"")
         self.promises.promise_all(self._bound)
 
-    def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Deferred[PeerReply]]]:
+    def handlers(self) -> dict[type[AnyRequest], Handler]:
         return {
-            Prepare: lambda op: Deferred.fromCoroutine(self._handle_prepare(op)),
-            Accept: lambda op: Deferred.fromCoroutine(self._handle_accept(op.proposal)),
-            TakeOver: lambda op: Deferred.fromCoroutine(self._handle_take_over(op)),
+            Prepare: self._handle_prepare,
+            Accept: lambda op: self._handle_accept(op.proposal),
+            TakeOver: self._handle_take_over,
         }
 
     async def _handle_prepare(self, op: Prepare) -> PeerReply:

@@ -122,10 +122,7 @@ class DiskSalvager:
     _is_running: bool = False
 
     def handlers(self) -> dict[type[AnyRequest], Handler]:
-        return {
-            ChunksUnused: lambda op: Deferred.fromCoroutine(self._find_unused(op)),
-            AdoptFragment: lambda op: Deferred.fromCoroutine(self._adopt_fragment(op)),
-        }
+        return {ChunksUnused: self._find_unused, AdoptFragment: self._adopt_fragment}
 
     async def _find_unused(self, op: ChunksUnused) -> ChunksReply:
         return ChunksReply(tuple(await self.kernel.storage.records.find_unreferenced(op.digests)))

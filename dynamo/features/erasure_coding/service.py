@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from twisted.internet.defer import Deferred
-
 from dynamo.features.erasure_coding import evidence, messages
 from dynamo.features.erasure_coding.capacity import ConversionSpaceChecker
 from dynamo.features.erasure_coding.checkpoint import CodingCheckpointer
@@ -101,18 +99,13 @@ class ErasureCodingService:
 
     def _handlers(self) -> dict[type[AnyRequest], Handler]:
         lookup = ChunkLookup(self.plans, self.rebalance)
-        compute = self.builder.stripes.compute_for_peer
         return {
-            messages.BuildInTurn: lambda op: Deferred.fromCoroutine(self.holder.build_in_turn(op)),
-            messages.KeepFragments: lambda op: Deferred.fromCoroutine(
-                self.holder.keep_fragments(op)
-            ),
-            messages.ComputeChunk: lambda op: Deferred.fromCoroutine(compute(op)),
+            messages.BuildInTurn: self.holder.build_in_turn,
+            messages.KeepFragments: self.holder.keep_fragments,
+            messages.ComputeChunk: self.builder.stripes.compute_for_peer,
             messages.FragmentsLost: self._fragments_lost,
-            messages.FindChunks: lambda op: Deferred.fromCoroutine(lookup.find_chunks(op)),
-            messages.NameFragments: lambda op: Deferred.fromCoroutine(
-                self.freeing.receive_report(op)
-            ),
+            messages.FindChunks: lookup.find_chunks,
+            messages.NameFragments: self.freeing.receive_report,
             messages.FragmentCheck: self.freeing.handle_check,
             messages.FragmentPurge: self.freeing.handle_purge,
             messages.BucketsFreed: self.freeing.handle_buckets_freed,
@@ -120,7 +113,7 @@ class ErasureCodingService:
             messages.ReadContentStates: self.freeing.survey.handle_read,
             messages.ListOrphans: self.freeing.orphans.handle_list,
             messages.DiscardOrphans: self.freeing.handle_discard,
-            messages.ReadCoding: lambda op: Deferred.fromCoroutine(self.status.report_progress(op)),
+            messages.ReadCoding: self.status.report_progress,
             messages.ListFragments: lookup.list_fragments,
         }
 

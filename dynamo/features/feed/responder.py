@@ -50,10 +50,7 @@ class FeedResponder:
     """The members that wait for the next entry, by bucket id."""
 
     def handlers(self) -> dict[type[AnyRequest], Handler]:
-        return {
-            FeedRead: lambda op: Deferred.fromCoroutine(self._handle_read(op)),
-            FeedLook: self._handle_lookup,
-        }
+        return {FeedRead: self._handle_read, FeedLook: self._handle_lookup}
 
     def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:
         logs.append_changes(txn, changes, self.clock.peek_ms())

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import Any
 
 import attrs
-from twisted.internet.defer import Deferred
 
 from dynamo.errors import NotReady
 from dynamo.features.first_release.messages import BucketMake, Coordinate, CoordinateReply
@@ -29,10 +28,7 @@ class FirstReleaseResponder:
     buckets: BucketCoordinator
 
     def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Any]]:
-        return {
-            Coordinate: lambda op: Deferred.fromCoroutine(self._write(op)),
-            BucketMake: lambda op: Deferred.fromCoroutine(self._change_bucket(op)),
-        }
+        return {Coordinate: self._write, BucketMake: self._change_bucket}
 
     async def _write(self, op: Coordinate) -> CoordinateReply:
         self._require_joined()

@@ -6,11 +6,9 @@ and merges the responses.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from math import inf
-from typing import Any
 
-from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
@@ -21,6 +19,7 @@ from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.replica.fan_out import gather_replies
+from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
 from dynamo.ops.processes import HostProcesses
 
@@ -45,8 +44,8 @@ class LocalProcesses(HostProcesses):
         self._identity = identity
         self.clock = clock
 
-    def handlers(self) -> dict[type[AnyRequest], Callable[[Any], Deferred[PeerReply]]]:
-        return {HostQuestion: lambda request: Deferred.fromCoroutine(self._handle_query(request))}
+    def handlers(self) -> dict[type[AnyRequest], Handler]:
+        return {HostQuestion: self._handle_query}
 
     async def _handle_query(self, request: HostQuestion) -> PeerReply:
         if request.topic not in self.topics:

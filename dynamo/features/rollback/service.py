@@ -6,7 +6,6 @@ import os
 from collections.abc import Iterator, Mapping
 
 import attrs
-from twisted.internet.defer import Deferred
 
 from dynamo.config import ConfigError
 from dynamo.config.environment import apply_overrides
@@ -29,10 +28,7 @@ class ObstacleFinder:
     _preparation: Preparation
     _access: AccessTable
 
-    def handle_read(self, request: ObstaclesRead) -> Deferred[ObstaclesReply]:
-        return Deferred.fromCoroutine(self._find_obstacles())
-
-    async def _find_obstacles(self) -> ObstaclesReply:
+    async def handle_read(self, request: ObstaclesRead) -> ObstaclesReply:
         obstacles = list(self._find_in_store())
         try:
             obstacles += await self._kernel.env.in_thread(self._find_in_config_files)

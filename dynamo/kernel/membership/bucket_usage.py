@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import attrs
-from twisted.internet.defer import Deferred
 
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.membership.identity import NodeIdentity
@@ -23,8 +22,11 @@ class BucketUsageSurvey:
     _identity: NodeIdentity
     _peers: PeerTable
 
-    def handle_read(self, request: BucketUsageRead) -> Deferred[BucketUsageReply]:
-        return Deferred.fromCoroutine(self._build_reply(request))
+    async def handle_read(self, request: BucketUsageRead) -> BucketUsageReply:
+        if request.lineage != self._identity.layout_store.layout.lineage:
+            return BucketUsageReply(None)
+        ids = await self.query_members() if request.asks_members else self._read_local()
+        return BucketUsageReply(None if ids is None else sorted(ids))
 
     async def query_peer(self, peer: Replica, hello: NodeInfo) -> frozenset[bytes] | None:
         """Return the buckets in use in a peer's cluster. Raises `DynamoError`."""
@@ -52,12 +54,6 @@ class BucketUsageSurvey:
         if local_ids is None or len(member_ids) < len(names) or not layout.version:
             return None
         return local_ids.union(*member_ids)
-
-    async def _build_reply(self, request: BucketUsageRead) -> BucketUsageReply:
-        if request.lineage != self._identity.layout_store.layout.lineage:
-            return BucketUsageReply(None)
-        ids = await self.query_members() if request.asks_members else self._read_local()
-        return BucketUsageReply(None if ids is None else sorted(ids))
 
     def _read_local(self) -> frozenset[bytes] | None:
         table = self._identity.buckets

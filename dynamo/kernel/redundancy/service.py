@@ -10,7 +10,6 @@ from typing import Protocol
 
 import attrs
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError
 from dynamo.kernel.membership.membership import Membership
@@ -97,10 +96,7 @@ class RedundancyService:
         )
 
     def handlers(self) -> dict[type[AnyRequest], Handler]:
-        return {
-            InspectFiles: lambda op: Deferred.fromCoroutine(self.locator.handle_inspect(op)),
-            ReadRedundancy: lambda op: Deferred.fromCoroutine(self._build_report(op)),
-        }
+        return {InspectFiles: self.locator.handle_inspect, ReadRedundancy: self._build_report}
 
     async def survey(self) -> Survey:
         """Collect reports from all running members. Takes at most twice `REPORT_TIMEOUT_S`."""

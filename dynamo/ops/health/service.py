@@ -44,8 +44,11 @@ class HealthCollector:
         self._reports = SharedResult(check.clock, self._gather_reports)
         self._survey = SharedResult(check.clock, host_problems.refresh)
 
-    def handle_read(self, request: HealthRead) -> Deferred[HealthReply]:
-        return Deferred.fromCoroutine(self._build_report())
+    async def handle_read(self, request: HealthRead) -> HealthReply:
+        readiness = Deferred.fromCoroutine(self._readiness.describe_host_fault())
+        await self.host_problems.refresh(is_local=True)
+        problems = [p for p in self.host_problems.latest() if p[0].code not in SURVEY_CODES]
+        return HealthReply(problems[:PROBLEMS_MAX], await readiness)
 
     async def refresh(self, max_age_s: float) -> Reports:
         """Gather the reports, and survey the redundancy meanwhile."""
@@ -92,9 +95,3 @@ class HealthCollector:
             reason: MissingReason = "unreachable" if name in errors else "silent"
             reports[host_of(name)] = replies.get(name, reason)
         return reports
-
-    async def _build_report(self) -> HealthReply:
-        readiness = Deferred.fromCoroutine(self._readiness.describe_host_fault())
-        await self.host_problems.refresh(is_local=True)
-        problems = [p for p in self.host_problems.latest() if p[0].code not in SURVEY_CODES]
-        return HealthReply(problems[:PROBLEMS_MAX], await readiness)

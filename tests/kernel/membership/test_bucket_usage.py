@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from dynamo.kernel.membership.bucket_usage import BucketUsageSurvey
 from dynamo.kernel.wire.control_messages import BucketUsageRead, BucketUsageReply
@@ -34,11 +35,15 @@ def make_survey(has_hints=False):
     return view, BucketUsageSurvey(identity, view.peers)
 
 
+def ask(survey, request):
+    return now(Deferred.fromCoroutine(survey.handle_read(request)))
+
+
 def test_a_node_answers_for_itself_or_for_its_whole_cluster():
     view, survey = make_survey()
-    assert now(survey.handle_read(BucketUsageRead(BIRTH + 1))).ids is None
-    assert set(now(survey.handle_read(BucketUsageRead(BIRTH))).ids) == LOCAL_IDS
-    assert set(now(survey.handle_read(BucketUsageRead(BIRTH, True))).ids) == {*LOCAL_IDS, b"remote"}
+    assert ask(survey, BucketUsageRead(BIRTH + 1)).ids is None
+    assert set(ask(survey, BucketUsageRead(BIRTH)).ids) == LOCAL_IDS
+    assert set(ask(survey, BucketUsageRead(BIRTH, True)).ids) == {*LOCAL_IDS, b"remote"}
     assert view.sent == [("n2", BucketUsageRead(BIRTH))]
 
 
@@ -61,7 +66,7 @@ def test_one_member_that_cannot_tell_leaves_the_usage_unknown(spoil):
 
 def test_a_node_with_hints_cannot_tell():
     _, survey = make_survey(has_hints=True)
-    assert now(survey.handle_read(BucketUsageRead(BIRTH, True))).ids is None
+    assert ask(survey, BucketUsageRead(BIRTH, True)).ids is None
 
 
 @pytest.mark.parametrize(("ids", "result"), [(None, None), ([b"a"], {b"a"})])
