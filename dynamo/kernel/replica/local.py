@@ -68,7 +68,6 @@ class LocalReplica:
     def __attrs_post_init__(self) -> None:
         dead_ranges = DeadRangeSearch(self._records, self._read_dependencies, self._clock)
         scans = ScanResponder(self._records, self._read_dependencies, self._clock)
-        share = self._tree_responder.share
         self.handlers: dict[type[AnyRequest], Handler] = {
             peer_messages.Read: self._handle_read,
             peer_messages.Merge: self._handle_merge,
@@ -82,8 +81,8 @@ class LocalReplica:
             peer_messages.BucketSizes: self._handle_bucket_sizes,
             peer_messages.ChunksMissing: self._handle_chunks_missing,
             peer_messages.ChunkListRead: partial(self._when_loaded, self._handle_chunk_list),
-            peer_messages.ChunksVerify: partial(handle_verify, self),
-            peer_messages.RecordsVerify: partial(verify_records, self._records, share),
+            peer_messages.ChunksVerify: lambda op: handle_verify(self, op),
+            peer_messages.RecordsVerify: self._handle_records_verify,
             peer_messages.ChunksDiscard: self._handle_chunks_discard,
             peer_messages.Inspect: partial(self._when_loaded, self._handle_inspect),
             peer_messages.StampRead: partial(self._when_loaded, self._handle_stamp_read),
@@ -332,6 +331,9 @@ class LocalReplica:
         else:
             chunk_list = records.chunks_of(op.bucket_id, op.key, op.version, op.start, op.stop)
         return peer_messages.ChunkListReply(chunk_list)
+
+    async def _handle_records_verify(self, op: peer_messages.RecordsVerify) -> PeerReply:
+        return await verify_records(self._records, self._tree_responder.share, op)
 
     async def _handle_chunks_missing(self, op: peer_messages.ChunksMissing) -> PeerReply:
         records = self._records

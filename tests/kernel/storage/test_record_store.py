@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from twisted.internet.defer import Deferred, fail, gatherResults
+from twisted.internet.defer import Deferred, ensureDeferred, fail, gatherResults
 from twisted.internet.task import Clock
 from twisted.logger import LogEvent
 
@@ -211,7 +211,7 @@ def test_a_lease_pins_all_chunks_but_checks_only_the_first_and_the_recently_free
     digests = tuple([number.to_bytes(32) for number in range(20_000)])
     keep = ChunkLeaseHandler(records, Clock(), DiskHealthTracker(float)).handlers()[ChunksKeep]
     records.free_chunks([digests[9000]])
-    kept = keep(ChunksKeep("reader", digests, 1.0, checks=5))
+    kept = ensureDeferred(keep(ChunksKeep("reader", digests, 1.0, checks=5)))
     assert not kept.called
     while thread.waiting:
         thread.step()
