@@ -233,7 +233,8 @@ class Move:
                 break
             sibling = attrs.evolve(source, read_result=target, version=siblings[0])
             upload = replace(await copier.describe_moved_file(sibling), is_counted=True)
-            write_id = _digest(msgspec.msgpack.encode(target.record.context)) + source_id
+            context = sorted(target.record.context.items())
+            write_id = _digest(msgspec.msgpack.encode(context)) + source_id
             attempt = Attempt(write_id, accepts_replaced=True)
             result = await self.coordinator.put(self._make_put(upload, target, attempt))
             if result.version is not None and result.version.counter:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from tests.features.file_operations.paused_moves import pause_once
@@ -94,6 +95,21 @@ def test_simultaneous_repeats_of_a_move_leave_one_file(
     bucket.set_tag("a", "kept")
     assert race(bucket, monkeypatch, "a" * len(nodes), nodes, **options)[0] == (200, None)
     assert (bucket.get("a").status, bucket.get("t").body, bucket.tag("t")) == (404, content, "kept")
+
+
+def test_repeats_agree_although_their_nodes_order_a_context_differently(store, monkeypatch):
+    get = Coordinator.get
+
+    async def get_in_own_order(coordinator, *args, **options):
+        result = await get(coordinator, *args, **options)
+        entries = sorted(result.record.context.items(), reverse=coordinator.view.name == "n2")
+        return replace(result, record=replace(result.record, context=dict(entries)))
+
+    monkeypatch.setattr(Coordinator, "get", get_in_own_order)
+    bucket = store.add_bucket("siblings")
+    bucket.put("a", b"content")
+    assert race(bucket, monkeypatch, "aa", ("n1", "n2")) == [(200, None)] * 2
+    assert bucket.get("t").body == b"content"
 
 
 def test_a_move_takes_a_name_that_was_deleted_while_its_bucket_kept_siblings(store):
