@@ -201,6 +201,13 @@ def test_each_cause_has_its_remedy() -> None:
     assert find_full(odd_name).do[0].command == "dynamo du --node n1:8001 -- '-a b'"
 
 
+@pytest.mark.parametrize(("is_low", "command"), [(False, "rm -r docs/"), (True, "rm --version")])
+def test_no_delete_marker_is_advised_if_it_would_be_refused(is_low: bool, command: str) -> None:
+    disk = DiskState(full=True, is_reserve_low=is_low)
+    remedy = find_full(attrs.evolve(FILES, is_versioned=True), disk=disk).do[0]
+    assert f"Delete them with `dynamo {command}" in remedy.text
+
+
 def test_what_every_key_can_read_names_no_content() -> None:
     assert find_full(FILES).says == "The disk of n1 is full."
     for response in (

@@ -147,7 +147,12 @@ def _advise_on_holder(snapshot: HealthSnapshot, holder: SpaceHolder) -> Iterator
     else:
         text, words = _BUCKET_REMEDIES[holder.kind]
         removal = f"`{format_bucket_command('rm -r', f'{holder.bucket}/FOLDER')}`"
-        if holder.is_versioned:
+        if holder.is_versioned and snapshot.disk.is_reserve_low:
+            removal = (
+                "`dynamo rm --version` and the ids from `dynamo versions`. A plain `rm` adds a "
+                f"delete marker, which needs {format_size(snapshot.disk.reserve // 2)} of free space"
+            )
+        elif holder.is_versioned:
             removal += ", and then again with `--old-versions`"
         words = words.format(id=holder.generation)
         yield Remedy(
