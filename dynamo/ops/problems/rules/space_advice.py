@@ -150,7 +150,7 @@ def _advise_on_holder(snapshot: HealthSnapshot, holder: SpaceHolder) -> Iterator
         if holder.is_versioned and snapshot.disk.is_reserve_low:
             removal = (
                 "`dynamo rm --version` and the ids from `dynamo versions`. A plain `rm` adds a "
-                f"delete marker, which needs {format_size(snapshot.disk.reserve // 2)} of free space"
+                f"delete marker, which needs {format_size(snapshot.disk.reserve // 2)} free"
             )
         elif holder.is_versioned:
             removal += ", and then again with `--old-versions`"
