@@ -45,9 +45,17 @@ def merge_reports(
     known_keys = set(map(_identify_problem, problems))
     for name in sorted(reports):
         own_problems = [p for p in reports[name] if p["about"] == name or p["about"] not in nodes]
-        problems += (p for p in own_problems if _identify_problem(p) not in known_keys)
+        new_problems = (p for p in own_problems if _identify_problem(p) not in known_keys)
+        problems += (_attribute_outage(problem, name) for problem in new_problems)
         known_keys.update(map(_identify_problem, own_problems))
     return problems
+
+
+def _attribute_outage(problem: Json, node: str) -> Json:
+    """Name the node that has lost its quorum, because the others may still have one."""
+    if problem["code"] != "quorum_lost":
+        return problem
+    return {**problem, "says": f"{node} reports: {problem['says']}"}
 
 
 def _identify_problem(problem: Json) -> object:

@@ -15,6 +15,7 @@ from dynamo.kernel.peers.peer_link import PeerLink
 from dynamo.ops.health.messages import HealthRead
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.sim.clients.http_client import request_bytes
+from dynamo.text.problem_reports import merge_reports
 from tests.support.commanded_cluster import CommandedCluster
 from tests.support.operated_fleet import OperatedFleet
 
@@ -230,3 +231,12 @@ def test_ten_consoles_cause_no_more_peer_requests_than_one(monkeypatch):
     assert 0 == batches[0] < batches[2] <= batches[1]
     # Gossip causes single handshakes at random times. A console would cause one with each peer.
     assert handshakes[2] - handshakes[1] < len(cluster.world.names) - 1
+
+
+def test_the_outage_of_one_node_is_attributed_to_it():
+    outage = {"code": "quorum_lost", "about": "n2", "says": "Only 1 node is up."}
+    (problem,) = merge_reports([], {"n2": [outage]}, ("n1", "n2"))
+    assert problem["says"] == "n2 reports: Only 1 node is up."
+    assert merge_reports([{**outage, "about": "n1"}], {"n2": [outage]}, ("n1", "n2")) == [
+        {**outage, "about": "n1"}
+    ]
