@@ -99,7 +99,11 @@ class SpacePlanner:
         disks = await self.in_thread(
             lambda: data.forecast(Ring(members, ring.partitions, ring.copies))
         )
-        return warn_of_shortage(disks or (), "Or keep fewer replicas.")
+        alternative = (
+            "Or keep fewer replicas. Otherwise S3 and strict reads can fill the disks, and then "
+            "fail, because they first store a file on a majority of its new owners."
+        )
+        return warn_of_shortage(disks or (), alternative)
 
 
 def preview_removal(
