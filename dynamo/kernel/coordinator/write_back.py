@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Container, Mapping, Sequence
 
 import attrs
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import StorageFull
@@ -79,11 +80,12 @@ class MajorityWriteBack:
     async def _send_or_defer(self, name: str, merge: Merge, layout_version: int) -> None:
         """During a ring change, replicate a majority-committed record to one of its future owners.
 
-        If that node's disk is full, it may instead agree to pull the record before it serves reads.
+        If that would take the node's headroom, it may instead agree to pull the record before it
+        serves reads.
         """
         view = self.replication.view
         try:
-            await deliver_record(view, view.replica(name), merge)
+            await deliver_record(view, view.replica(name), replace(merge, is_background=True))
         except StorageFull:
             if await view.replica(name).call(PullAgain(layout_version)) != PullAgainReply(True):
                 raise

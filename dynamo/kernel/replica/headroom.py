@@ -72,8 +72,10 @@ class HeadroomGuard:
 
     def is_transfer(self, op: Merge) -> bool:
         """Return True if a request carries an existing file that this node has yet to receive."""
-        is_copy = op.is_background and not op.is_hint
-        return is_copy and self._dependencies.is_missing_data(op.bucket_id, op.key)
+        if op.is_hint or not op.is_background:
+            return False
+        record_id = (op.bucket_id, op.key)
+        return self._dependencies.is_missing_data(*record_id) or self._is_future_owner(record_id)
 
     def claim(
         self, record_id: RecordId, record: Record, missing: MissingChunks | None = None
@@ -104,6 +106,13 @@ class HeadroomGuard:
             self._claimed = _Demand(
                 self._claimed.size - size, self._claimed.chunk_count - chunk_count
             )
+
+    def _is_future_owner(self, record_id: RecordId) -> bool:
+        view = self._dependencies.view
+        if view.layout.stage != "coming":
+            return False
+        copies = self._records.merkle_index.copies_of(record_id[0])
+        return view.name not in view.ring.owners(view.ring.partition(*record_id), copies)
 
     def _expire_claims(self) -> None:
         cutoff = self._clock.seconds() - CLAIM_S

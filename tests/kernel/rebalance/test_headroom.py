@@ -18,7 +18,7 @@ INLINE_BYTES = 400
 class TightFleet(OperatedFleet):
     """Four nodes, of which each has space for 95 % of the files. A fifth has yet to join."""
 
-    def __init__(self, size=FILE_BYTES, **properties):
+    def __init__(self, size=FILE_BYTES, share=0.95, **properties):
         super().__init__(1, 4, rebuild_after=None, spares=1)
         self.size = size
         self.create_bucket(1, "b", conflicts="latest", **properties)
@@ -27,7 +27,7 @@ class TightFleet(OperatedFleet):
         drives = [self.world.hosts[name].drive for name in HOSTS]
         total = sum(drive.bytes_used for drive in drives) // properties.get("n", 3)
         for drive in drives:
-            drive.bytes_max = round(0.95 * total)
+            drive.bytes_max = round(share * total)
         self.run(6)
 
     def upload(self, paths):
@@ -148,3 +148,15 @@ def test_a_leaving_node_stays_although_n_is_raised_and_lowered_during_the_pause(
     cluster.say("bucket set b --n 3 --yes", 0)
     cluster.assert_paused()
     assert cluster.layout.has_member("n4")
+
+
+def test_strict_reads_leave_the_headroom_of_future_owners_alone():
+    cluster = TightFleet(share=0.65, quorum="strict", n=2)
+    cluster.say("ring leave n4 --yes", EXIT_WARNING)
+    cluster.run(20)
+    drives = [cluster.world.hosts[name].drive for name in HOSTS[:3]]
+    chunk_counts = [len(drive.chunks_written) for drive in drives]
+    cluster.assert_readable(PATHS)
+    assert [len(drive.chunks_written) for drive in drives] == chunk_counts
+    cluster.assert_paused()
+    cluster.take("delete")
