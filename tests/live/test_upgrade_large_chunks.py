@@ -49,6 +49,7 @@ async def test_large_files_survive_an_upgrade_and_a_rollback(tmp_path: Path, rel
             for start in (70_000, 3_000_000, LARGE_CHUNK_BYTES - 9):
                 headers = {"Range": f"bytes={start}-{start + 4095}"}
                 answer = await cluster.ask(name, "GET", path, None, headers)
+                assert answer.status == 206, answer.body
                 assert answer.body == body[start : start + 4096]
             assert (await cluster.ask(name, "GET", path)).body == body
 
@@ -59,6 +60,9 @@ async def test_large_files_survive_an_upgrade_and_a_rollback(tmp_path: Path, rel
         told = (await cluster.ask("n1", "GET", f"{BUCKET}/code")).json()
         size = sum(map(len, files.values()))
         return (told.get("coded_bytes"), told.get("waiting_bytes")) == (size, 0)
+
+    async def knows_all() -> bool:
+        return all((await cluster.ask("n1", "GET", f"{BUCKET}/ring")).json()["addresses"])
 
     try:
         cluster["n3"].code = release.code
@@ -75,6 +79,8 @@ async def test_large_files_survive_an_upgrade_and_a_rollback(tmp_path: Path, rel
         await until(is_coded, "both releases have built their fragments", 3 * START_S)
         await switch(release.code, "n1", "n2")
         await check_files("n2")
+        # The old release awaits no fragment from a member before their handshake.
+        await until(knows_all, "n1 has greeted all members")
         cluster["n3"].kill()
         await check_files("n1")
     finally:
