@@ -28,6 +28,7 @@ from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.quorum.scatter_gather import HedgedRequest, ScatterGather
 from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.redundancy.rules.shards import count_tolerable_failures, group_shards
+from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.replica.transfer import FetchChunk
 from dynamo.kernel.storage.disk.chunks import CACHED_END, digest_of
 from dynamo.runtime.locks import Lock, Semaphore
@@ -243,7 +244,9 @@ class FragmentReader:
         self._unresponsive.clear()
         all_members = set(plans.all_members())
         # Members believed down are queried too, but not awaited.
-        layouts = await self._query_chunk_locations(digest, all_members, timeout)
+        layouts = await self._query_chunk_locations(
+            digest, all_members, timeout, awaits_suspects=True
+        )
         await self._gather_chunks([digest], chunk_data, timeout)
         if digest not in chunk_data:
             # If layouts differ, a fragment may have moved between two responses.
@@ -251,7 +254,7 @@ class FragmentReader:
             raise (FileLost if is_certain else MissingChunks)((digest,))
 
     async def _query_chunk_locations(
-        self, digest: bytes, names: set[str], timeout_s: float
+        self, digest: bytes, names: set[str], timeout_s: float, *, awaits_suspects: bool = False
     ) -> set[int]:
         """Send `FindChunks` to members and record the results. Return their layout versions."""
         view = self.context.plans.view
@@ -259,7 +262,8 @@ class FragmentReader:
         request = FindChunks(*self.record_id, digest, self._window)
         for name in sorted(names):
             poll.track(name, view.replica(name).call(request))
-        await poll.wait(timeout_s, lambda: not any(map(view.is_healthy, poll.pending)))
+        is_awaited = partial(may_be_up, view) if awaits_suspects else view.is_healthy
+        await poll.wait(timeout_s, lambda: not any(map(is_awaited, poll.pending)))
         replies = dict(poll.responses)
         self._unresponsive |= names - replies.keys()
         if len(self._holders) + len(self._stripes) > max(8 * WINDOW, self._window):

@@ -41,6 +41,18 @@ def is_checking(cluster: CodedCluster) -> bool:
     return any(task.is_checking(scan.plan) for task in tasks for scan in task.scans.values())
 
 
+def test_a_read_waits_for_a_suspected_holder_whose_fragment_it_needs() -> None:
+    """A member that has just started is suspected until its handshake."""
+    cluster = stored()
+    reader, *others = cluster.holders()
+    cluster.cut(others[-1])
+    cluster.cut(others[-2])
+    cluster.told(reader, others[-3], "suspect")
+    for link in cluster.around(others[-3]):
+        link.delay = 0.05
+    assert cluster.bodies(reader, "k") == [BODY]
+
+
 @pytest.mark.parametrize("lost", [0, 4])
 def test_corruption_found_during_a_rebuild_does_not_stop_it(lost: int) -> None:
     """Four fragments are damaged in all, but no stripe lacks more than two chunks."""
