@@ -153,6 +153,8 @@ class RecoveryRun:
         machines.wait_until(
             lambda: not any(store.hints.counts for store in stores), "A hint stayed"
         )
+        # A read of all replicas gets 503 until its node has acknowledged a renewed layout.
+        machines.wait_until(self._has_one_layout, "A layout was not acknowledged")
         machines.await_health(ALL)
         faults = [
             f"{path} is missing" for path in paths if self._read(path).body != self.files[path]
@@ -162,6 +164,11 @@ class RecoveryRun:
         if "empty" in self.recovery.states:
             self._purge(paths)
         return faults
+
+    def _has_one_layout(self):
+        services = [self.machines.view(machine).layouts for machine in ALL]
+        newest_version = max(service.layout.version for service in services)
+        return all(service.acked_version == newest_version for service in services)
 
     def _read(self, path):
         return self.machines.get(1, path, r=str(BUCKETS[path.partition("/")[0]].get("n", 3)))
