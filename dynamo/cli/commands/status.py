@@ -146,8 +146,8 @@ def _print_contents(cluster: Any, outcomes: Sequence[Any], now: float, everybody
     print_deleted(deleted_buckets.result(), now, everything=everybody)
     if "last_backup" in cluster:  # Releases before 0.5 do not record it.
         print_text(describe_last_backup(cluster["last_backup"]))
-    if room := capacity.result():
-        for line in capacity_lines(room):
+    if report := capacity.result():
+        for line in capacity_lines(report):
             print_text(line)
 
 

@@ -83,8 +83,8 @@ class LinearizabilityChecker(FinalCheckerBase):
         """
         dots = self.registry.dots.get(write.id, ())
         if write.precondition is not None and len(dots) > write.may_have_executed:
-            answer = f"{write.label} got {write.status or 'no answer'}"
-            self.record_violation("I19", f"{answer}, but the disks had {len(dots)} versions of it")
+            outcome = f"{write.label} got {write.status or 'no answer'}"
+            self.record_violation("I19", f"{outcome}, but the disks had {len(dots)} versions of it")
 
 
 def history_to_client_calls(history: History, file: FileId) -> Iterator[ClientCall]:

@@ -361,7 +361,7 @@ def _sample_differences(client: NodeClient, mirror: Json) -> list[Json]:
 
 def _describe_target_only(mirror: Json, differences: list[Json]) -> str:
     """Return a sentence, with a leading space, about files that exist only on the target."""
-    keys = [each["key"] for each in differences if each["difference"] in ("extra", "kept")]
+    keys = [entry["key"] for entry in differences if entry["difference"] in ("extra", "kept")]
     if not keys:
         return ""
     command = _format_command("resume", mirror, "--fetch")
