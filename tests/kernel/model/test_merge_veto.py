@@ -15,6 +15,7 @@ from dynamo.kernel.model.formats.entries import (
     BOOTSTRAP_PREFIX,
     FIRST_KEY_ENTRY,
     ISSUER_PREFIX,
+    RESTORED_PREFIX,
     RESTRICTED_KEY,
     TRUST_PREFIX,
 )
@@ -203,3 +204,33 @@ def test_an_unasked_merge_changes_nobodys_access_to_the_files(first, second, is_
         before, after = (read_settings(t["b"].properties) for t in (new.table.states, merged))
         for name in ("public", "lifecycle"):
             assert after.get(name) in (None, before.get(name))
+
+
+@pytest.mark.parametrize(
+    ("names", "live_names", "hosts", "rejoins"),
+    [("abcd", "bc", {1, 2, 3, 4}, False), ("abc", "bc", {1}, True)],
+    ids=["half is no majority", "the same hosts"],
+)
+def test_the_bounds_of_the_exemption(names, live_names, hosts, rejoins):
+    cluster = make_side(REAL, {"public": "read"}, has_seed=True, **nodes(names, live_names, hosts))
+    member = make_side(OTHER, founded_s=None, **nodes("a", "a", {1}))
+    assert bool(find_veto(cluster, member)) != rejoins
+
+
+def test_the_veto_protects_the_older_store_if_that_one_yields():
+    seed = make_side(OTHER, access=NodeAccess(), founded_s=None)
+    verdict = judge_meeting(seed, make_side(REAL, founded_s=1))
+    assert (verdict.collisions, verdict.veto.yielding_lineage) == ([], REAL)
+
+
+@pytest.mark.parametrize(
+    "entries",
+    [{RESTORED_PREFIX + "1": b"1"}, {BOOTSTRAP_PREFIX + "other": b""}],
+    ids=["restored backup", "other bootstrap key"],
+)
+def test_a_store_that_was_set_up_on_purpose_does_not_yield_to_a_silent_seed(entries):
+    states = [entry(name, INTERIM_MS, content) for name, content in entries.items()]
+    new = make_store(OTHER, [create(INTERIM_MS, n=5), *states], founded_s=1)
+    verdict = judge_meeting(make_side(REAL), new)
+    assert verdict.veto is None
+    assert verdict.describe().startswith("Both have used the bucket 'b'")

@@ -156,7 +156,7 @@ def test_a_purged_bucket_leaves_tombstones_for_the_nodes_that_may_have_missed_th
 @pytest.mark.parametrize("options", [{}, {"aside_name": "b"}])
 def test_the_files_of_a_purged_bucket_are_set_aside_on_request(options):
     disk = FullDisk()
-    disk.put(b"live", draft("file"))
+    disk.put(b"live", draft("file" * 500))  # Its body has a row of its own.
     disk.delete(b"deleted")
     assert disk.run(purge.purge_bucket_records, BucketReceipt(BUCKET_ID), **options) == 2
     files = [file for _, file in set_aside.walk_files(disk.engine.view())]
