@@ -10,8 +10,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from twisted.internet.defer import Deferred
-
 from dynamo.config import Config
 from dynamo.config.first_start import Preparation
 from dynamo.features.access.permissions import require_tag_access
@@ -22,7 +20,6 @@ from dynamo.features.aside.api import AsideApi
 from dynamo.features.aside.service import AsideService
 from dynamo.features.audit.api import AuditApi
 from dynamo.features.audit.messages import AuditSearch
-from dynamo.features.audit.recorder import AuditLog
 from dynamo.features.backup.api import BackupApi
 from dynamo.features.backup.catalog import CatalogService
 from dynamo.features.backup.monitoring import LastBackupApi, last_backup_gauges
@@ -92,7 +89,6 @@ from dynamo.features.snapshots.service import SnapshotHoldService
 from dynamo.features.tags.api import FileTagsApi
 from dynamo.features.trace.api import TraceApi
 from dynamo.features.trace.messages import TraceRead
-from dynamo.features.trace.tracer import Tracer
 from dynamo.features.versioning.api import VersionsApi
 from dynamo.features.versioning.counter import VersionCounter
 from dynamo.features.versioning.service import VersionedFiles
@@ -101,7 +97,6 @@ from dynamo.features.webhooks.rules_api import WebhookRulesApi
 from dynamo.features.webhooks.service import WebhookFeedConsumer
 from dynamo.features.webhooks.webhooks_api import WebhooksApi
 from dynamo.features.zips.api import ZipsApi
-from dynamo.http.request import Request
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.extension_points import ExtensionPoints
@@ -110,24 +105,13 @@ from dynamo.kernel.coordinator.extension_points import CoordinatorExtensions
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.hosts import host_of
 from dynamo.node.messages import PEER_MESSAGES
+from dynamo.node.observers import RequestObservers
 from dynamo.ops.capacity.plans import SpacePlanner
 from dynamo.ops.problems.self_check import ProblemSource
 from dynamo.rest.openapi.document import BUCKET_DELETES, FILE_WRITES, ExtraErrors
 
 EXTRA_ERRORS: ExtraErrors = {BucketFull: FILE_WRITES, BucketLocked: BUCKET_DELETES}
 """The errors that features raise in the routes of the REST API, for `/openapi.json`."""
-
-
-class RequestObservers:
-    """Implements the HTTP server's `Audit` hook. The constructor may raise `ConfigError`."""
-
-    def __init__(self, config: Config, env: Environment) -> None:
-        self.audit = AuditLog(config, env)
-        self.tracer = Tracer(config.node.name, env)
-
-    def __call__(self, request: Request) -> None:
-        self.audit.record(request)
-        self.tracer.record(request)
 
 
 def build_extensions(config: Config, env: Environment) -> ExtensionPoints:
@@ -215,7 +199,7 @@ class FeatureServices:
         coordinator = kernel.coordinator
         obstacles = ObstacleFinder(kernel, self._preparation, self.access.keys.table)
         kernel.replica.local.handlers |= {
-            AuditSearch: lambda query: Deferred.fromCoroutine(self.audit.search(query)),
+            AuditSearch: self.audit.search,
             FeedWake: self.changes.waiters.wake,
             ObstaclesRead: obstacles.handle_read,
             ScrubSlice: ScrubSliceHandler(kernel, self.erasure_coding).handle,

@@ -124,7 +124,7 @@ def test_all_clients_share_two_polls_per_second() -> None:
         watcher.close()
     seen = len(node.looks)
     node.pass_time(5)
-    assert (len(node.streams._streams), len(node.looks)) == (0, seen)
+    assert (node.streams.count, len(node.looks)) == (0, seen)
     assert node.clock.getDelayedCalls() == []
 
 

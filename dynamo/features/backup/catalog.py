@@ -96,7 +96,8 @@ class CatalogService:
         coordinator.replicas.require_joined()
         await coordinator.buckets.register.merge_majority(coordinator.buckets.make_deadline())
         table = coordinator.buckets.table
-        states, segments = await read_table(table, coordinator.clock, request)
+        export = await read_table(table, coordinator.clock, request)
+        states = export.states
         buckets = [state for state in states if state.exists and not state.is_system_entry]
         live_entries = [state for state in states if state.exists and state.is_system_entry]
         entries = _group_entries_by_bucket(live_entries)
@@ -129,7 +130,7 @@ class CatalogService:
             first_key=contents.get(FIRST_KEY_ENTRY, b"").decode(),
             sealing_keys=tuple(dict.fromkeys(sealing_keys)),
             permissions=read_permissions(states, table, requires_keys=self.requires_keys),
-            segments=segments,
+            segments=export.segments,
             is_merging=await self.redundancy.has_unfinished_merge(),
         )
 

@@ -19,6 +19,7 @@ from dynamo.errors import (
     QuorumNotMet,
     StorageFull,
 )
+from dynamo.features.backup.content_comparison import has_same_content
 from dynamo.features.backup.export import majority_quorum_options
 from dynamo.features.backup.rules.manifest import (
     SavedRecord,
@@ -54,7 +55,6 @@ from dynamo.kernel.model.formats.upload_names import part_key
 from dynamo.kernel.model.formats.versions import NULL, has_versions
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import EMPTY, Context, Record, Version, join_contexts
-from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.wire.peer_messages import Read
 from dynamo.kernel.wire.protocol import LARGE_CHUNKS
 from dynamo.runtime.byte_source import LARGE_READ, ByteSource
@@ -335,32 +335,3 @@ def _streamed_bytes(version: SavedVersion) -> int:
     if not _is_large(version):
         return 0
     return version.size % choose_segment_bytes(version.size) if version.upload_id else version.size
-
-
-async def has_same_content(coordinator: Coordinator, draft: Version, original: Version) -> bool:
-    """Return True if a stored draft has the bytes that the original's digests describe.
-
-    The original's chunks are not needed. Where the draft is chunked differently, it is read back.
-    Raises `MissingChunks` and `Overloaded`.
-    """
-    if (draft.chunks, draft.body) == (original.chunks, original.body):
-        return True
-    if not (draft.chunks and original.chunks) or draft.size != original.size:
-        return False
-    spans = original.spans(0, original.size)
-    draft_spans = draft.spans(0, draft.size)
-    if draft.chunks[len(draft_spans) :] != original.chunks[len(spans) :]:
-        return False  # The lists of parts differ.
-    bodies = coordinator.bodies
-    holders = [member.name for member in coordinator.view.ring.members]
-    fetcher = bodies.make_chunk_fetcher(holders)
-    draft_digests = iter(draft.chunks)
-    buffer = b""
-    for index, _, size in spans:
-        with await bodies.budget.take(2 * bodies.chunk_bytes_max):
-            while len(buffer) < size:
-                buffer += await fetcher.fetch_chunk(next(draft_digests))
-            if digest_of(buffer[:size]) != original.chunks[index]:
-                return False
-            buffer = buffer[size:]
-    return True

@@ -30,8 +30,14 @@ STEP_STATES = 500
 _DAMAGED_MESSAGE = "This node is restoring a corrupt row of its buckets and keys. Try again."
 
 
-TableExport = tuple[list[Bucket], tuple[RevocationSegment, ...]]
-"""The states that are in no segment, sorted by name, and the segments."""
+@attrs.define
+class TableExport:
+    """The result of `read_table`."""
+
+    states: list[Bucket]
+    """The states that are in no segment, sorted by name."""
+
+    segments: tuple[RevocationSegment, ...] = ()
 
 
 def needs_segments(table: BucketTable, view: View) -> bool:
@@ -52,7 +58,7 @@ async def read_table(
         if request is not None and needs_segments(table, reader.view):
             export = await reader.read_segmented(request.known)
         else:
-            export = await reader.read_states(table.scan(reader.view)), ()
+            export = TableExport(await reader.read_states(table.scan(reader.view)))
     except Corrupt as error:
         table.drop_index(error)
         raise NotReady(_DAMAGED_MESSAGE) from error
@@ -83,7 +89,7 @@ class _TableSnapshotReader:
                 await yield_to_reactor(self.clock)
             segments.append(RevocationSegment(total.digest, content))
         resident_states = self._look_up_states(index.list_resident_names(self.view))
-        return await self.read_states(resident_states), tuple(segments)
+        return TableExport(await self.read_states(resident_states), tuple(segments))
 
     async def read_states(self, stored_states: Iterable[Bucket]) -> list[Bucket]:
         """Return these states and those that are in effect without being stored."""

@@ -12,6 +12,7 @@ operations, which `dynamo.node.s3_port` registers.
     copying, deletion         CopyObject; DeleteObject and DeleteObjects (`delete_conditions`)
     copy_source               authorizes a copy and shares its chunks, for `/v1` too
     post_object, multipart/   browser form uploads; multipart uploads
+    form_redirect             where a form upload sends the browser
     uploads, aws_chunked      read request bodies
     digests, checksums        Content-MD5 and ETags; `x-amz-checksum-*` algorithms
     versioning, tagging       `?versioning`, `?versions` and `?tagging`

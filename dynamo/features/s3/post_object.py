@@ -9,8 +9,7 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime
-from string import punctuation
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, urlencode
 
 import attrs
 
@@ -23,6 +22,7 @@ from dynamo.features.s3 import objects
 from dynamo.features.s3.access.arguments import read_arguments
 from dynamo.features.s3.call import S3Call, check_object_key
 from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION, S3Error, invalid_argument
+from dynamo.features.s3.form_redirect import FILENAME_VARIABLE, build_redirect_url
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.validation.headers import check_headers
@@ -44,7 +44,6 @@ from dynamo.runtime.byte_source import ByteSource
 FORM_FIELDS_MAX = 100
 """Maximum number of form fields."""
 
-FILENAME_VARIABLE = "${filename}"
 FILENAMES_MAX = 10
 """Maximum `${filename}` substitutions per field, to bound memory use."""
 
@@ -208,26 +207,6 @@ def _form_response(
     elements = text_elements(Location=location, Bucket=call.bucket, Key=call.key, ETag=etag)
     body = XML_DECLARATION + element("PostResponse", None, elements).encode()
     return HttpResponse(201, [XML_CONTENT_TYPE, *headers], body)
-
-
-def build_redirect_url(template: str, filename: str, parameters: Mapping[str, str]) -> str | None:
-    """Insert the file's name and add the parameters. Return None unless the result is a URL."""
-    if not template.isprintable():
-        return None
-    url = template.replace(FILENAME_VARIABLE, quote(filename, safe="", errors="replace"))
-    url = quote(url, safe=punctuation)
-    try:
-        parts = urlsplit(url)
-        # The form's policy has seen the name without escapes, which must not change the host.
-        approved_host = urlsplit(template.replace(FILENAME_VARIABLE, filename)).netloc
-    except ValueError:
-        return None
-    if parts.scheme not in ("http", "https") or not approved_host or parts.netloc != approved_host:
-        return None
-    # Single-page applications keep their route in the fragment, and read its parameters there.
-    is_route = parts.fragment.startswith(("/", "!")) or "?" in parts.fragment
-    base = url if is_route else url.partition("#")[0]
-    return base + ("&" if "?" in base else "?") + urlencode(parameters) + url[len(base) :]
 
 
 def _missing_field(name: str) -> S3Error:

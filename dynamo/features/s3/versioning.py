@@ -114,8 +114,13 @@ async def list_versions(store: S3Store, call: S3Call) -> HttpResponse:
             options=STRICT,
         )
     elements = [
-        text_elements(Name=call.bucket, Prefix=encode(prefix), KeyMarker=encode(key)),
-        text_elements(VersionIdMarker=marker_text, MaxKeys=limit),
+        text_elements(
+            Name=call.bucket,
+            Prefix=encode(prefix),
+            KeyMarker=encode(key),
+            VersionIdMarker=marker_text,
+            MaxKeys=limit,
+        ),
         *page_elements(call, encode, page.next is not None),
     ]
     dates_ms = list_dates(page.versions + page.lookahead, marker)

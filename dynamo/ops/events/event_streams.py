@@ -131,6 +131,10 @@ class EventStreamServer:
         for stream in list(self._streams):
             stream.ended.callback(None)
 
+    @property
+    def count(self) -> int:
+        return len(self._streams)
+
     def _until_next_tick_s(self) -> float:
         return max(self._next_poll_at - float(self._clock.seconds()), 0.0)
 

@@ -36,7 +36,7 @@ from dynamo.ops.cluster.roster import (
     list_rejecting_seeds,
     list_unproven_hosts,
 )
-from dynamo.ops.problems.identity_problems import list_collision_problems
+from dynamo.ops.problems.collision_problems import list_collision_problems
 from dynamo.ops.problems.rules.cluster_rules import serving_problems
 from dynamo.ops.problems.rules.disk_rules import is_low_on_space
 from dynamo.ops.problems.rules.snapshot import (

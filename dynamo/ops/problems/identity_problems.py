@@ -1,4 +1,4 @@
-"""Reports doubts about data directories, stores that collide, and contact with other clusters."""
+"""Reports doubts about data directories, and contact with other clusters."""
 
 from __future__ import annotations
 
@@ -7,25 +7,13 @@ from collections.abc import Iterator
 import attrs
 
 from dynamo.kernel.hosts import host_of
-from dynamo.kernel.membership.meetings import Meeting
 from dynamo.kernel.membership.membership import Membership
+from dynamo.ops.problems.collision_problems import list_collision_problems
 from dynamo.ops.problems.rules.cluster_rules import data_directory_problem
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 
 CONTACT_S = 300.0
 """How long a contact with another cluster is reported."""
-
-_COLLISION_REMEDIES = (
-    Remedy(
-        "Keep both stores, and copy the files that you need. For that, remove the nodes of each "
-        "from cluster.seeds of the other, and restart those that you change."
-    ),
-    Remedy("Or compare the stores, and see what a merge would replace.", "dynamo merge"),
-    Remedy(
-        "Or, if you know that you need nothing of one store, stop all its nodes, move their data "
-        "directories away, and start them with cluster.join_only and a seed in the other store."
-    ),
-)
 
 
 @attrs.frozen
@@ -76,36 +64,4 @@ def _contact_problem(name: str, address: str) -> Problem:
                 "cluster.seeds of one node: that of a node of the other cluster. Then restart it."
             ),
         ),
-    )
-
-
-def list_collision_problems(view: Membership) -> Iterator[Problem]:
-    """Yield a problem for each store, first for those that keep this node from serving."""
-    meetings = [met for met in view.meetings.by_address.values() if met.collisions or met.must_wait]
-    meetings.sort(key=lambda meeting: (not meeting.must_wait, meeting.address))
-    lineages = set()
-    for meeting in meetings:
-        if meeting.lineage not in lineages:
-            lineages.add(meeting.lineage)
-            yield _describe_meeting(host_of(view.name), meeting)
-
-
-def _describe_meeting(host: str, meeting: Meeting) -> Problem:
-    other = host_of(meeting.name) or meeting.address
-    summary = (
-        f"The store of {other} ({meeting.address}) collides with this one. {meeting.collisions}"
-    )
-    if not meeting.collisions:
-        summary = (
-            f"{host} has tried to join the store at {meeting.address}, which collides with its "
-            "own. It has not compared the two since its start."
-        )
-    impact = "The two stores stay apart, and neither has changed. "
-    if meeting.must_wait:
-        impact += f"{host} is not ready, so that no load balancer mixes them."
-    else:
-        impact += f"{host} goes on serving. Let no load balancer mix the two."
-    impact = " ".join([*meeting.stores, impact])
-    return Problem(
-        "store_collision", "warn", other, summary, impact, _COLLISION_REMEDIES, meeting.must_wait
     )

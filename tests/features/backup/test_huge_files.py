@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dynamo.client.failure import Failure
-from dynamo.features.backup.engine import bucket_restore
-from dynamo.features.backup.ingest import has_same_content
+from dynamo.features.backup.content_comparison import has_same_content
+from dynamo.features.backup.engine import bucket_restore, restore_verification
 from dynamo.features.backup.rules import protocol
 from dynamo.kernel.coordinator.replicas import Replicas
 from tests.features.backup.test_damaged_files import corrupt_chunks
@@ -38,7 +38,7 @@ def _small_segments(monkeypatch) -> None:
     monkeypatch.setattr(protocol, "SEGMENTS_MAX", 5)
     monkeypatch.setattr(bucket_restore, "SMALL_CHUNK_BYTES", CHUNK)
     monkeypatch.setattr(bucket_restore, "LONG_JOIN_BYTES", len(BODY))
-    monkeypatch.setattr(bucket_restore, "VERIFIED_BYTES", 4 * CHUNK)
+    monkeypatch.setattr(restore_verification, "RANGE_BYTES", 4 * CHUNK)
 
 
 @pytest.mark.parametrize("large_body_bytes", [8 * CHUNK, 100 * CHUNK])

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from urllib3 import encode_multipart_formdata
 
-from dynamo.features.s3.post_object import build_redirect_url
+from dynamo.features.s3.form_redirect import build_redirect_url
 from tests.support.s3 import BUCKET, S3Cluster
 
 PAGE = "https://app.example"

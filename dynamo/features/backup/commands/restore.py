@@ -26,7 +26,6 @@ from dynamo.features.backup.commands.arguments import (
     require_snapshots,
     with_folder,
 )
-from dynamo.features.backup.engine.bucket_restore import RestoreOptions
 from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.progress import (
     format_counts,
@@ -40,6 +39,7 @@ from dynamo.features.backup.engine.repository import (
     open_to_read,
 )
 from dynamo.features.backup.engine.restore import RestoreRun
+from dynamo.features.backup.engine.restore_options import RestoreOptions
 from dynamo.features.backup.engine.revocations import read_full_catalog
 from dynamo.features.backup.engine.snapshots import SnapshotBrowser
 from dynamo.features.backup.rules.snapshots import BackupState

@@ -3,6 +3,8 @@
 create                 takes a snapshot; `bucket_backup` saves one bucket
 restore                restores a snapshot; `bucket_restore` restores one bucket
 restore_access         restores keys, grants and access settings
+restore_options        what to restore, and how
+restore_verification   finds saved files that the cluster lists but cannot read
 snapshots              searches the snapshots that a restore did not select
 check                  verifies all blobs and snapshots
 prune                  deletes expired snapshots and unreferenced blobs

@@ -22,6 +22,8 @@ from dynamo.features.backup.engine import check, pages
 from dynamo.features.backup.engine.cluster_client import ATTEMPTS, THREADS, BackupClient
 from dynamo.features.backup.engine.progress import MESSAGES_MAX, BackupProgress, format_record
 from dynamo.features.backup.engine.repository import BackupFileDamaged
+from dynamo.features.backup.engine.restore_options import RestoreOptions
+from dynamo.features.backup.engine.restore_verification import find_unreadable
 from dynamo.features.backup.engine.snapshots import SnapshotBrowser
 from dynamo.features.backup.permissions.anonymous import make_version_private
 from dynamo.features.backup.permissions.settings import acl_of, restrict_acl
@@ -38,14 +40,11 @@ from dynamo.features.backup.rules.protocol import (
     RecordOutcome,
     choose_segment_bytes,
 )
-from dynamo.features.backup.rules.restoring import is_same_version, missing_versions
+from dynamo.features.backup.rules.restoring import missing_versions
 from dynamo.features.backup.rules.snapshots import BucketState, PageEntry
 from dynamo.features.backup.rules.visibility import OrderConflicts
 from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.size_limits import CHUNKS_MAX
-
-VERIFIED_BYTES = 16 * 1024 * 1024
-"""Bytes verified per request."""
 
 LONG_JOIN_BYTES = 10 * 1024**3
 """The file size from which a node may need longer than the usual timeout to join the segments."""
@@ -63,24 +62,6 @@ _UNREADABLE_REASON = (
 )
 
 _VersionsByName = dict[str, tuple[SavedVersion, ...]]
-
-
-@attrs.frozen(kw_only=True)
-class RestoreOptions:
-    bucket: str = ""
-    """The bucket to restore, or "" for all buckets and access keys."""
-
-    prefix: str = ""
-    new_name: str = ""
-    overwrites: bool = False
-    is_passive: bool = False
-    is_dry_run: bool = False
-    keeps_public_access: bool = False
-
-    @property
-    def is_private_copy(self) -> bool:
-        """True if anonymous access is left out. A copy may contain files that were withdrawn."""
-        return self.new_name not in ("", self.bucket) and not self.keeps_public_access
 
 
 @attrs.define(eq=False)
@@ -223,40 +204,7 @@ class BucketRestorer:
         )
 
     def _find_unreadable(self, records: list[SavedRecord]) -> dict[str, list[int]]:
-        """Return the indexes of the versions that the cluster lists but cannot read, by key."""
-        if (bucket := self.target) is None:
-            return {}
-        repairs = {}
-        for start in range(0, len(records), RECORDS_MAX):
-            batch = records[start : start + RECORDS_MAX]
-            for saved, existing in zip(batch, self.client.read_records(bucket, batch), strict=True):
-                unreadable = [
-                    v
-                    for v in existing.versions
-                    if v.chunks and not self._is_readable(bucket, existing, v)
-                ]
-                indexes = [
-                    index
-                    for index, version in enumerate(saved.versions)
-                    if existing.problem or any(is_same_version(version, v) for v in unreadable)
-                ]
-                if indexes:
-                    repairs[saved.name] = indexes
-        return repairs
-
-    def _is_readable(self, bucket: SavedBucket, record: SavedRecord, version: SavedVersion) -> bool:
-        record_ref = bucket.name, bucket.id, record.key, record.version_id
-        is_readable = True
-        for start in range(0, version.size, VERIFIED_BYTES):
-            stop = min(start + VERIFIED_BYTES, version.size)
-            request = protocol.ContentWanted(*record_ref, version.stamp, version.etag, start, stop)
-            try:
-                is_readable &= self.client.is_readable(request)
-            except Failure as failure:
-                if failure.ends_all:
-                    raise
-                return False  # The node compares the file again before it stores anything.
-        return is_readable
+        return find_unreadable(self.client, self.target, records) if self.target else {}
 
     def _triage_record(
         self, record: SavedRecord, cluster_versions: tuple[SavedVersion, ...], is_unreadable: bool

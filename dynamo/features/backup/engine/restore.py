@@ -15,10 +15,11 @@ from dynamo.cli_support.terminal import ProgressBar
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.backup.engine import pages
-from dynamo.features.backup.engine.bucket_restore import BucketRestorer, RestoreOptions
+from dynamo.features.backup.engine.bucket_restore import BucketRestorer
 from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.progress import BackupProgress, print_message, warn
 from dynamo.features.backup.engine.restore_access import AccessRestorer
+from dynamo.features.backup.engine.restore_options import RestoreOptions
 from dynamo.features.backup.engine.snapshots import EarlierRestores, SnapshotBrowser
 from dynamo.features.backup.permissions.settings import with_settings
 from dynamo.features.backup.rules import protocol, restoring

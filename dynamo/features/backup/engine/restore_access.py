@@ -16,9 +16,9 @@ from dynamo.features.access.rules.entries import (
     key_id_of,
     parse_grant_entry_name,
 )
-from dynamo.features.backup.engine.bucket_restore import RestoreOptions
 from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.progress import BackupProgress, print_message, warn
+from dynamo.features.backup.engine.restore_options import RestoreOptions
 from dynamo.features.backup.permissions import anonymous, settings
 from dynamo.features.backup.permissions.grants import GrantPlan, GrantPlanner, GrantScope
 from dynamo.features.backup.permissions.history import (

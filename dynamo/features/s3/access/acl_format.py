@@ -20,7 +20,7 @@ from dynamo.features.access.rules.acl import (
 )
 from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.access.rules.s3_actions import PERMISSIONS, Permission
-from dynamo.features.s3.access.arguments import CANNED_ACL_HEADER, GRANT_HEADERS
+from dynamo.features.s3.access.acl_headers import CANNED_ACL_HEADER, GRANT_HEADERS
 from dynamo.features.s3.access.users import Users, find_by_email, find_user, user_elements
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request

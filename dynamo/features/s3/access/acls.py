@@ -21,7 +21,7 @@ from dynamo.features.s3.access.acl_format import (
     parse_acl_body,
     parse_acl_headers,
 )
-from dynamo.features.s3.access.arguments import CANNED_ACL_HEADER
+from dynamo.features.s3.access.acl_headers import CANNED_ACL_HEADER
 from dynamo.features.s3.access.policies import parse_ownership, reject_acl_grants
 from dynamo.features.s3.bucket_configuration import change_configuration
 from dynamo.features.s3.call import S3Call

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from dynamo.features.access.request_values import decode_value, normalize_count, normalize_etags
 from dynamo.features.access.rules.operation import NO_ARGUMENTS, Arguments
-from dynamo.features.access.rules.s3_actions import PERMISSIONS, Permission
+from dynamo.features.s3.access.acl_headers import CANNED_ACL_HEADER, GRANT_HEADERS
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.xml import read_date
 from dynamo.features.tags.rules import OBJECT_TAGS_MAX, decode_tags
@@ -21,10 +21,6 @@ from dynamo.rest.conditional_requests import WRITE_PRECONDITIONS
 if TYPE_CHECKING:  # The API port uses this module too.
     from dynamo.features.s3.call import S3Call
 
-CANNED_ACL_HEADER = "x-amz-acl"
-GRANT_HEADERS: dict[str, Permission] = {
-    f"x-amz-grant-{name.lower().replace('_', '-')}": name for name in PERMISSIONS
-}
 
 _SSE_HEADER = b"x-amz-server-side-encryption"
 _SSE_C_HEADERS = frozenset((_SSE_HEADER + b"-customer-algorithm",))

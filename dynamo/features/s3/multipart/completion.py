@@ -27,7 +27,7 @@ from dynamo.features.s3.multipart.stored_parts import (
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, new_version_headers
 from dynamo.features.s3.uploads import read_condition, read_verified_body
-from dynamo.features.s3.xml import child_text, element, parse_xml, text_elements, xml_response
+from dynamo.features.s3.xml import child_text, parse_xml, text_elements, xml_response
 from dynamo.http.errors import HttpResponse
 from dynamo.http.route_description import FILE_WRITE
 from dynamo.kernel.model.record import Version
@@ -127,8 +127,12 @@ async def _completion_response(
 ) -> HttpResponse:
     bucket = await store.coordinator.find_bucket(call.bucket)
     elements = [
-        element("Location", call.request.source.origin + call.request.path.decode("latin-1")),
-        text_elements(Bucket=call.bucket, Key=call.key, ETag=f'"{version.etag}"'),
+        text_elements(
+            Location=call.request.source.origin + call.request.path.decode("latin-1"),
+            Bucket=call.bucket,
+            Key=call.key,
+            ETag=f'"{version.etag}"',
+        ),
         *checksum_elements(checksums_of(version)),
     ]
     headers = encryption_headers(call, version) + new_version_headers(version_id)

@@ -49,10 +49,13 @@ async def list_parts(store: S3Store, call: S3Call) -> HttpResponse:
     elements = [
         text_elements(Bucket=call.bucket, Key=call.key, UploadId=upload.id),
         *render_owners(upload.version.notes),
-        element("StorageClass", storage_class_of(upload.version.meta)),
-        element("PartNumberMarker", part_marker),
-        element("NextPartNumberMarker", part_number(page[-1]) if page else 0),
-        text_elements(MaxParts=limit, IsTruncated=len(parts) > limit),
+        text_elements(
+            StorageClass=storage_class_of(upload.version.meta),
+            PartNumberMarker=part_marker,
+            NextPartNumberMarker=part_number(page[-1]) if page else 0,
+            MaxParts=limit,
+            IsTruncated=len(parts) > limit,
+        ),
         _checksum_elements(upload.checksum_choice),
         *(_part_element(part, upload.algorithm) for part in page),
     ]
@@ -83,8 +86,12 @@ def _part_element(part: ListEntry, algorithm: str) -> str:
     return element(
         "Part",
         None,
-        text_elements(PartNumber=part_number(part), LastModified=timestamp(part.modified_ms)),
-        text_elements(ETag=f'"{part.etag}"', Size=part.size),
+        text_elements(
+            PartNumber=part_number(part),
+            LastModified=timestamp(part.modified_ms),
+            ETag=f'"{part.etag}"',
+            Size=part.size,
+        ),
         "" if checksum is None else element(f"Checksum{algorithm.upper()}", checksum),
     )
 
@@ -120,8 +127,13 @@ async def list_uploads(store: S3Store, call: S3Call) -> HttpResponse:
                 _upload_element(encode(name), next_id, entry, render_owners(entry.notes))
             )
     elements = [
-        text_elements(Bucket=call.bucket, KeyMarker=encode(key), UploadIdMarker=upload_id),
-        text_elements(Prefix=encode(prefix), MaxUploads=limit),
+        text_elements(
+            Bucket=call.bucket,
+            KeyMarker=encode(key),
+            UploadIdMarker=upload_id,
+            Prefix=encode(prefix),
+            MaxUploads=limit,
+        ),
         *page_elements(call, encode, is_truncated),
     ]
     if is_truncated:
@@ -136,7 +148,9 @@ def _upload_element(name: str, upload_id: str, entry: ListEntry, owners: Iterabl
         None,
         text_elements(Key=name, UploadId=upload_id),
         *owners,
-        element("StorageClass", storage_class_of(entry.meta)),
-        element("Initiated", timestamp(entry.modified_ms)),
+        text_elements(
+            StorageClass=storage_class_of(entry.meta),
+            Initiated=timestamp(entry.modified_ms),
+        ),
         _checksum_elements(decode_checksum_choice(entry.meta.get(CHECKSUM_META))),
     )
