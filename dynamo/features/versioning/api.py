@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import partial
 from typing import Any
 
 import attrs
@@ -50,9 +49,6 @@ _DELETED_QUERY: ParameterTypes = {
     ),
     **NEXT_PAGE,
 }
-
-
-_describe_listing = partial(describe, "Versions", needs="ListBucketVersions", balancing="repeat")
 
 
 class _VersionJson(msgspec.Struct, kw_only=True):
@@ -115,7 +111,14 @@ class VersionsApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/versions/<rest:key>", methods=["GET"])
-    @_describe_listing(query=_VERSIONS_QUERY, responses={200: _VersionPage}, errors=(NoSuchFile,))
+    @describe(
+        "Versions",
+        needs="ListBucketVersions",
+        balancing="repeat",
+        query=_VERSIONS_QUERY,
+        responses={200: _VersionPage},
+        errors=(NoSuchFile,),
+    )
     async def list_versions(self, request: Request, bucket: str, key: str) -> HttpResponse:
         """List the versions of a file."""
         name = decode_bucket(bucket)
@@ -151,7 +154,13 @@ class VersionsApi:
         return json_response(content)
 
     @app.route("/v1/buckets/<bucket>/versions", methods=["GET"])
-    @_describe_listing(query=_ALL_VERSIONS_QUERY, responses={200: _BucketVersionPage})
+    @describe(
+        "Versions",
+        needs="ListBucketVersions",
+        balancing="repeat",
+        query=_ALL_VERSIONS_QUERY,
+        responses={200: _BucketVersionPage},
+    )
     async def list_all_versions(self, request: Request, bucket: str) -> HttpResponse:
         """List the versions of all files under a prefix."""
         params = read_query(request, _ALL_VERSIONS_QUERY)
@@ -182,8 +191,13 @@ class VersionsApi:
         return json_response(_BucketVersionPage(versions, next_marker))
 
     @app.route("/v1/buckets/<bucket>/deleted", methods=["GET"])
-    @_describe_listing(
-        lists_one_folder=True, query=_DELETED_QUERY, responses={200: _DeletedPageJson}
+    @describe(
+        "Versions",
+        needs="ListBucketVersions",
+        balancing="repeat",
+        lists_one_folder=True,
+        query=_DELETED_QUERY,
+        responses={200: _DeletedPageJson},
     )
     async def list_deleted(self, request: Request, bucket: str) -> HttpResponse:
         """List the deleted files and folders in one folder."""
