@@ -1,11 +1,13 @@
 """The Python client (docs/reference/python-client.md). Commands use it too.
 
 library, results                     `Client`, and what it returns and raises
-request_headers                      its arguments
+request_headers, bucket_properties   its arguments
 reads, open_file                     `stat` and `get`, and the file object of `open`
+put_content                          the `data` and `length` of `put`
 derived_metadata                     what an update must not carry over
 node_client, attempts, node_list     retries and failover
 known_members                        the members to which requests may fail over
+user_files                           where the login and the known members are stored
 balanced_client, balanced_nodes      the address of each file
 partition_aware                      the optional routing of requests to the owners of a file
 transport, response_headers          single requests through urllib3

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from dynamo.bounds import BoundedMap
+from dynamo.client.user_files import locate_user_file
 from dynamo.runtime.atomic_file import replace_file
 
 CLUSTERS_MAX = 16
@@ -32,14 +33,6 @@ class CachedCluster(NamedTuple):
 
     cluster_id: str = ""
     """Tells clusters of the same name apart. Older releases report none."""
-
-
-def locate_user_file(xdg_variable: str, default_folder: str, name: str) -> str | None:
-    """Return a file's path in an XDG base directory, or None if the user has no home directory."""
-    folder = os.environ.get(xdg_variable, "")
-    if not os.path.isabs(folder):
-        folder = os.path.join(os.path.expanduser("~"), default_folder)
-    return os.path.join(folder, "dynamo", name) if os.path.isabs(folder) else None
 
 
 def member_cache_file() -> str | None:

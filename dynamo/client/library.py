@@ -8,10 +8,11 @@ import secrets
 import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import Annotated, Any, Literal, Self, overload
+from typing import Any, Literal, Self, overload
 
 from dynamo.client.balanced_client import BalancedClient
 from dynamo.client.balanced_nodes import BalancedNodeList
+from dynamo.client.bucket_properties import find_differences
 from dynamo.client.derived_metadata import headers_for_update
 from dynamo.client.download import Download, FileReplaced
 from dynamo.client.failure import EXIT_USAGE, Failure
@@ -24,6 +25,7 @@ from dynamo.client.node_list import DEFAULT_NODE, node_url
 from dynamo.client.open_file import OpenFile
 from dynamo.client.partition_aware import PartitionAwareClient
 from dynamo.client.paths import StoredPath, list_pages
+from dynamo.client.put_content import ExactLengthReader, as_readable, read_bytes
 from dynamo.client.reads import RACES_MAX, fetch_file, stat_file
 from dynamo.client.request_headers import (
     check_version,
@@ -50,15 +52,8 @@ from dynamo.client.results import (
 from dynamo.client.stored_copy import StoredCopy
 from dynamo.client.stored_move import require_source_deleted, send_move
 from dynamo.client.upload import Uploader
-from dynamo.client.upload_source import (
-    ExactLengthReader,
-    ProgressCallback,
-    Readable,
-    as_readable,
-    read_bytes,
-)
+from dynamo.client.upload_source import ProgressCallback, Readable
 from dynamo.client.versions import delete_version, list_file_versions, list_versions
-from dynamo.text.values import SIZE, MalformedQuantity, coerce_strings, describe_type
 
 Quorum = int | Literal["quorum"] | None
 """A number of replicas, a majority of them, or None for the bucket's setting."""
@@ -141,7 +136,7 @@ class Client:
         if response.status != 200:
             with self._node_client() as client:
                 client.request("PUT", path, body=properties)
-        elif differences := _find_differences(properties, response.json()):
+        elif differences := find_differences(properties, response.json()):
             message = (
                 f"The bucket {bucket!r} exists with another value for {', '.join(differences)}."
             )
@@ -578,25 +573,6 @@ def _suppress_replaced_error() -> Iterator[None]:
     except Failure as failure:
         if failure.code != "replaced":
             raise
-
-
-def _find_differences(properties: Mapping[str, Any], bucket: Mapping[str, Any]) -> list[str]:
-    """Return the names of the properties for which `bucket` has another value."""
-    return [
-        name for name in properties if _normalize_value(name, properties[name]) != bucket.get(name)
-    ]
-
-
-def _normalize_value(name: str, value: object) -> object:
-    """Return a bucket's property in the form in which a node stores it."""
-    if name == "conflicts" and value is None:
-        return "siblings"
-    number_type = Annotated[int, SIZE] if name == "max_bytes" else int
-    try:
-        parsed_value = coerce_strings(value, describe_type(number_type))
-    except MalformedQuantity as error:
-        raise Failure(f"{name}: {value!r} {error}.", EXIT_USAGE, "bad_properties") from None
-    return parsed_value.strip().lower() if isinstance(parsed_value, str) else parsed_value
 
 
 def _bucket_path(bucket: str) -> str:

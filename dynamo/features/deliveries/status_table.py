@@ -1,4 +1,4 @@
-"""Fetches `GET /v1/deliveries`, and prints the response as a table."""
+"""Prints the response of `GET /v1/deliveries` as a table."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from dynamo.cli_support.terminal import print_table, print_text
-from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.text.phrases import MISSING, format_count, render_duration, render_names, render_number
 
 Json = Mapping[str, Any]
@@ -25,13 +24,6 @@ _STATES = {
     "current": "up to date",
 }
 """The label of each delivery state, most urgent first."""
-
-
-def fetch_deliveries(client: NodeClient, bucket: str, kind: str) -> list[Json]:
-    """Return the status of the deliveries of one kind, in all buckets if `bucket` is empty."""
-    path = f"/v1/buckets/{quote_segment(bucket)}/deliveries" if bucket else "/v1/deliveries"
-    deliveries = client.request("GET", path).json()["deliveries"]
-    return [delivery for delivery in deliveries if delivery["kind"] == kind]
 
 
 def print_deliveries(deliveries: Sequence[Json], now: float, *, everything: bool = False) -> None:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -21,14 +20,12 @@ from dynamo.cli_support.roster import (
     require_same_secret,
 )
 from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
-from dynamo.cli_support.terminal import ProgressBar, print_text
+from dynamo.cli_support.terminal import print_text
 from dynamo.client.failure import Failure
-from dynamo.client.node_client import NodeAnswer, NodeClient, read_all
+from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.features.disks.salvage_client import run_salvage
 from dynamo.features.disks.status_table import Json, list_disks, print_disks
-from dynamo.text.phrases import escape_control_chars, format_count, render_names, render_size
-
-if TYPE_CHECKING:
-    from dynamo.client.transport import StreamedResponse
+from dynamo.text.phrases import escape_control_chars, render_names, render_size
 
 # The timeout and interval of polling for a change to appear. The node may restart meanwhile.
 VISIBLE_TIMEOUT_S = 120.0
@@ -136,7 +133,7 @@ def salvage(session: Session, name: str, folder: str) -> None:
     and fragments are copied, so deleted files do not return. Files unknown to the cluster are
     listed, and the exit status is then 1.
     """
-    _run_salvage(session, _client_of(session, name), name, folder)
+    run_salvage(session, _client_of(session, name), name, folder)
 
 
 def _apply_change(session: Session, change: Json, yes: bool) -> None:
@@ -164,7 +161,11 @@ def _wait_until_visible(session: Session, node: str, plan: Json) -> None:
     deadline = session.timing.now() + VISIBLE_TIMEOUT_S
     while session.timing.now() < deadline:
         with suppress(Failure):
-            members = [m for m in client.fetch_cluster().json()["members"] if m["name"] == node]
+            members = [
+                member
+                for member in client.fetch_cluster().json()["members"]
+                if member["name"] == node
+            ]
             remaining_disks = {
                 disk["name"] for _, disk in list_disks(members) if disk["state"] != "leaving"
             }
@@ -255,64 +256,3 @@ def describe_plan(change: Json, plan: Json) -> Iterator[str]:
             f"{change['node']} restarts once for this change. Its clients must use another "
             "node meanwhile."
         )
-
-
-def _run_salvage(session: Session, client: NodeClient, node: str, folder: str) -> None:
-    """Run a salvage on a node and print the result. Raises `Failure` if it is incomplete."""
-    progress: dict[str, Any] = {}
-    unlisted_files: dict[str, dict[str, str]] = {}
-
-    def read_progress(response: StreamedResponse) -> NodeAnswer | None:
-        if response.status != 200:
-            return read_all(response)
-        with ProgressBar(session.timing) as bar, suppress(OSError, ValueError):
-            for line in response.lines():
-                progress.update(json.loads(line))
-                unlisted_files.update(
-                    (_format_file(file), file) for file in progress["unlisted_files"]
-                )
-                bar.show(_describe_progress(progress))
-        return None
-
-    body = json.dumps({"node": node, "folder": folder}).encode()
-    headers = {"Content-Type": "application/json", "Content-Length": str(len(body))}
-    refusal = client.exchange(
-        "POST", "/v1/disks/salvage", headers, read_progress, lambda: [body], repeat=False
-    )
-    if refusal is not None:
-        if refusal.status == 404:
-            raise Failure(
-                f"{escape_control_chars(node)} runs a release that cannot salvage. Upgrade it."
-            )
-        raise client.make_failure(refusal)
-    if not progress.get("is_done"):
-        raise Failure("The salvage was interrupted. Run the command again to finish it.")
-    if session.as_json:
-        click.echo(json.dumps({**progress, "unlisted_files": list(unlisted_files.values())}))
-    else:
-        for name in unlisted_files:
-            click.echo(f"Not salvaged: {escape_control_chars(name)}")
-        click.echo(_describe_progress(progress))
-    for reason in progress["errors"]:
-        click.echo(escape_control_chars(reason), err=True)
-    if progress["errors"]:
-        raise Failure("The salvage is incomplete. Keep the disk, fix what you can, and try again.")
-    if unlisted_files:
-        raise Failure(
-            f"The cluster has no record of {format_count(len(unlisted_files), 'file')} "
-            "in the folder. Such a file was either deleted or replaced, or this disk has its "
-            "only copy. Restore the files that you still need from a backup, and keep the disk "
-            "until then."
-        )
-    click.echo("Keep the disk until `dynamo scrub` finds no damaged file.", err=True)
-
-
-def _format_file(file: dict[str, str]) -> str:
-    path = f"{file['bucket']}/{file['key']}"
-    return path if file["version"] in ("", "null") else f"{path} (version {file['version']})"
-
-
-def _describe_progress(progress: dict[str, Any]) -> str:
-    examined, chunks = (format_count(progress[name], "chunk") for name in ("examined", "chunks"))
-    fragments = format_count(progress["fragments"], "fragment")
-    return f"Examined {examined}. Salvaged {chunks} and {fragments}."

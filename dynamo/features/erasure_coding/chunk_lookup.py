@@ -17,11 +17,12 @@ from dynamo.features.erasure_coding.messages import (
     ListFragments,
     Stripe,
 )
-from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.rules.scheme import K_MAX, large_versions
+from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.formats.fragments import Cut, Fragment, content_id
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import fragment_rows, record_rows
+from dynamo.kernel.storage.records.record_store import RecordStore
 
 WINDOW = 256
 """How many chunks after the requested one a `FoundReply` covers."""
@@ -41,19 +42,22 @@ class RowRepairer(Protocol):
 class ChunkLookup:
     """Handles `FindChunks` and `ListFragments`, reading on a worker thread."""
 
-    plans: CodePlanRegistry
+    view: ClusterView
+    records: RecordStore
     rebalance: RowRepairer
 
     async def find_chunks(self, op: FindChunks) -> FoundReply:
         corrupt_rows: list[bytes] = []
-        layout = self.plans.view.layout.version
-        reply = await self.plans.read_store(partial(self._find_chunks, op, layout, corrupt_rows))
+        layout = self.view.layout.version
+        reply = await self.records.read_in_thread(
+            partial(self._find_chunks, op, layout, corrupt_rows)
+        )
         for row in corrupt_rows:
             self.rebalance.schedule_repair(op.bucket_id, row)
         return reply
 
     def list_fragments(self, op: ListFragments) -> Deferred[FragmentsReply]:
-        return self.plans.read_store(partial(self._list_fragments, op))
+        return self.records.read_in_thread(partial(self._list_fragments, op))
 
     def _find_chunks(
         self, op: FindChunks, layout: int, corrupt_rows: list[bytes], view: View

@@ -110,7 +110,9 @@ class EncodingTask(ScanningTask):
         if not keys:
             return verdicts
         await protocol.raise_min_version(CODED_FILES)
-        versions_by_key = await plans.read_store(partial(read_versions, plan.bucket_id, keys))
+        versions_by_key = await plans.records.read_in_thread(
+            partial(read_versions, plan.bucket_id, keys)
+        )
         verdicts |= {key: Verdict("later") for key in keys if key not in versions_by_key}
         now_ms = self.agreed_clock.wall_ms()
         due_versions = []

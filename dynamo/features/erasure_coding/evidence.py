@@ -78,7 +78,7 @@ class ContentSurvey:
             )
 
     def handle_read(self, op: ReadContentStates) -> Deferred[ContentStatesReply]:
-        return self.plans.read_store(
+        return self.plans.records.read_in_thread(
             lambda view: ContentStatesReply(tuple([self._read_state(view, c) for c in op.contents]))
         )
 
@@ -92,7 +92,7 @@ class ContentSurvey:
                 has_lost_partition=True,
             )
 
-        return self.plans.read_store(read)
+        return self.plans.records.read_in_thread(read)
 
     def _read_state(self, view: View, content: Content) -> ContentState:
         prefix = row_key_prefix(*content)
@@ -125,7 +125,7 @@ async def list_superseded_for(
     """Return `NameFragments.superseded` for a report to this leader."""
     if not is_older_member(plans, leader):
         return ()
-    return await plans.read_store(
+    return await plans.records.read_in_thread(
         lambda view: tuple(filter(partial(_has_deleted_fragment, view), contents))
     )
 

@@ -176,8 +176,8 @@ class FragmentCollector(Task):
         for content in await self._find_unreferenced(list(op.contents)):
             if not self._add_candidate(content):
                 raise Overloaded("list of fragments to free")
-        rows = await self.plans.read_store(
-            lambda v: [find_fragment_rows(v, c) for c in op.contents]
+        rows = await self.plans.records.read_in_thread(
+            lambda view: [find_fragment_rows(view, content) for content in op.contents]
         )
         return YesReply(tuple(map(bool, rows)))
 
@@ -218,7 +218,7 @@ class FragmentCollector(Task):
         return True
 
     def _find_unreferenced(self, contents: list[Content]) -> Deferred[list[Content]]:
-        return self.plans.read_store(
+        return self.plans.records.read_in_thread(
             lambda view: [c for c in contents if not has_version(view, record_rows.RECORDS, c)]
         )
 
@@ -398,7 +398,7 @@ class FragmentCollector(Task):
         now = self.rounds.clock.seconds()
         if now < sweep.due_at or self.plans.down_members(self.rounds.participants()):
             return False
-        page = await self.plans.read_store(
+        page = await self.plans.records.read_in_thread(
             lambda view: _read_contents(view, bucket_id, sweep.start)
         )
         states = await self.survey.collect([*filter(None, page.values())])

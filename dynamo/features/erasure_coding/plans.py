@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 import attrs
-from twisted.internet.defer import Deferred
 
 from dynamo.features.erasure_coding.rules.placement import CodePlan, Terms, ring_for_fragments
 from dynamo.features.erasure_coding.rules.scheme import CODE
@@ -15,14 +13,11 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.redundancy.locator import ErasureSchemeProvider
 from dynamo.kernel.redundancy.rules.shards import FragmentPlacement
-from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import fragment_rows
 from dynamo.kernel.storage.records.record_store import RecordStore
 
 NEAR_HOSTS = 2
 """Extra hosts in a key's preference list to search, because they may be former holders."""
-
-T = TypeVar("T")
 
 
 @attrs.define(eq=False, repr=False)
@@ -86,10 +81,6 @@ class CodePlanRegistry(ErasureSchemeProvider):
     def list_watched(self) -> list[CodePlan]:
         """Return the plans of the watched buckets."""
         return list(filter(None, map(self.plan_for, self.watched_buckets)))
-
-    def read_store(self, read: Callable[[View], T]) -> Deferred[T]:
-        """Run `read` on the local store, in a reader thread."""
-        return self.records.preloader.call(lambda: read(self.records.engine.view()))
 
     def schemes(self) -> dict[bytes, FragmentPlacement]:
         plans = self.list_watched()

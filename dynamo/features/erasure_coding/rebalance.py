@@ -148,7 +148,9 @@ class FragmentRebalance(ScanningTask):
     async def members_changed(self) -> None:
         await super().members_changed()
         contents = list(self.reminders)
-        rows = await self.plans.read_store(lambda v: [find_fragment_rows(v, c) for c in contents])
+        rows = await self.plans.records.read_in_thread(
+            lambda view: [find_fragment_rows(view, content) for content in contents]
+        )
         for content, content_rows in zip(contents, rows, strict=True):
             self.reminders.pop(content, None)
             for row in content_rows:
@@ -176,7 +178,7 @@ class FragmentRebalance(ScanningTask):
         def read_rows(view: View) -> list[bytes]:
             return list(islice(fragment_rows.scan_row_keys(view, bucket_id, start), PAGE_ROWS + 1))
 
-        rows = await self.plans.read_store(read_rows)
+        rows = await self.plans.records.read_in_thread(read_rows)
         for row in rows[:PAGE_ROWS]:
             if self._is_deep[bucket_id]:
                 self._suspect_rows[row] = None

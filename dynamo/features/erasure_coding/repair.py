@@ -76,7 +76,9 @@ class FragmentRepairTask(ScanningTask):
 
     async def scan_page(self, scan: BucketScan, start: bytes) -> bytes | None:
         bucket_id = scan.plan.bucket_id
-        page, next_key = await self.plans.read_store(lambda view: read_page(view, bucket_id, start))
+        page, next_key = await self.plans.records.read_in_thread(
+            lambda view: read_page(view, bucket_id, start)
+        )
         for key, versions in page:
             if any(version.coded for version in versions):
                 self.enqueue((bucket_id, key))
@@ -85,7 +87,9 @@ class FragmentRepairTask(ScanningTask):
     async def process_batch(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
         plans = self.plans
         keys = [key for key in keys if plans.view.name in plans.owners(plan, key)]
-        versions_by_key = await plans.read_store(partial(read_versions, plan.bucket_id, keys))
+        versions_by_key = await plans.records.read_in_thread(
+            partial(read_versions, plan.bucket_id, keys)
+        )
         files = [
             CodedFile.of_version(key, version)
             for key, versions in versions_by_key.items()

@@ -73,7 +73,9 @@ class ErasureCodingService:
             plans, self.builder, capacity, self.rebalance, replica.admission
         )
         self.tasks = (self.coding, self.rebuilding, self.rebalance, self.freeing)
-        self.status = CodingStatusCollector(plans, *self.tasks)
+        self.status = CodingStatusCollector(
+            plans, self.coding, self.rebuilding, self.rebalance, self.freeing
+        )
         self.forecasts = CodeForecaster(self.status, kernel.env.in_thread, kernel.redundancy)
         self._inventory = background.inventory
 
@@ -98,7 +100,7 @@ class ErasureCodingService:
         background.gate.drained_data.append(self.rebalance)
 
     def _handlers(self) -> dict[type[AnyRequest], Handler]:
-        lookup = ChunkLookup(self.plans, self.rebalance)
+        lookup = ChunkLookup(self.plans.view, self.plans.records, self.rebalance)
         return {
             messages.BuildInTurn: self.holder.build_in_turn,
             messages.KeepFragments: self.holder.keep_fragments,

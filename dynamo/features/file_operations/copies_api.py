@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Annotated, Literal
 
 import attrs
@@ -53,11 +52,6 @@ _BODY_BYTES_MAX = 16 * 1024
 _COPY_QUERY: ParameterTypes = {**WRITE_OPTIONS, **KEEPALIVE}
 _ERRORS = (NoSuchFile, FileExists, ConcurrentVersions, *WRITE_ERRORS)
 _HeaderValue = Annotated[str, Meta(max_length=CONTENT_TYPE_CHARS_MAX, pattern="^[ -~]+$")]
-
-
-_describe_route = partial(
-    describe, "Files", needs="handler", balancing="keepalive", needs_signed_body=True
-)
 
 
 class _Source(msgspec.Struct, forbid_unknown_fields=True):
@@ -113,10 +107,14 @@ class CopiesApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/copy/<rest:key>", methods=["POST"])
-    @_describe_route(
+    @describe(
+        "Files",
+        needs="handler",
+        balancing="keepalive",
         query=_COPY_QUERY,
         headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER},
         body=_CopySource,
+        needs_signed_body=True,
         responses={200: attrs.evolve(STORED_RESPONSE, body=_CopiedFile), 202: SLOW_RESPONSE},
         errors=(*_ERRORS, NoSuchVersion),
         unaudited=FILE_WRITE,
@@ -161,10 +159,14 @@ class CopiesApi:
         return await respond_patiently(request, query, copy)
 
     @app.route("/v1/buckets/<bucket>/move/<rest:key>", methods=["POST"])
-    @_describe_route(
+    @describe(
+        "Files",
+        needs="handler",
+        balancing="keepalive",
         query=KEEPALIVE,
         headers=IDEMPOTENCY_HEADER,
         body=_MoveSource,
+        needs_signed_body=True,
         responses={200: _MovedFile, 202: SLOW_RESPONSE},
         errors=(*_ERRORS, TargetChanged),
         unaudited=FILE_DELETE,

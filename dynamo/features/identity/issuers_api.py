@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from functools import partial
 from typing import Annotated
 
 import attrs
@@ -42,8 +41,6 @@ ISSUER_NAME: ParameterTypes = {"issuer": documented(str, "The name of an issuer.
 
 _NO_KEYS = "has no public signing key. It needs an RSA (2048 bits or more), EC or Ed25519 key"
 _Text = Annotated[str, Meta(max_length=500)]
-
-describe_issuer_route = partial(describe, "Keys", balancing="once", path=ISSUER_NAME)
 
 
 class _NewIssuer(msgspec.Struct, forbid_unknown_fields=True):
@@ -163,7 +160,10 @@ class IssuersApi:
         return json_response(_Issuers([self._describe(*item) for item in issuers]))
 
     @app.route("/v1/issuers/<issuer>", methods=["PUT"])
-    @describe_issuer_route(
+    @describe(
+        "Keys",
+        balancing="once",
+        path=ISSUER_NAME,
         body=_NewIssuer,
         responses={200: _Issuer},
         errors=(
@@ -197,7 +197,12 @@ class IssuersApi:
         return json_response(self._describe(name, settings))
 
     @app.route("/v1/issuers/<issuer>", methods=["DELETE"])
-    @describe_issuer_route(responses={204: ResponseSpec(description="The issuer was removed.")})
+    @describe(
+        "Keys",
+        balancing="once",
+        path=ISSUER_NAME,
+        responses={204: ResponseSpec(description="The issuer was removed.")},
+    )
     async def delete_issuer(self, request: Request, issuer: str) -> HttpResponse:
         """Remove an issuer and its trust rules, and end their sessions."""
         read_query(request, NO_PARAMETERS)
@@ -207,7 +212,10 @@ class IssuersApi:
         return HttpResponse(204, [])
 
     @app.route("/v1/issuers/<issuer>/logout", methods=["POST"])
-    @describe_issuer_route(
+    @describe(
+        "Keys",
+        balancing="once",
+        path=ISSUER_NAME,
         body=_Logout,
         responses={200: _LoggedOut},
         errors=(

@@ -21,7 +21,7 @@ from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.limited_access import EnforcedRequestAccess
 from dynamo.features.access.permissions import access_of
 from dynamo.features.identity.issuer_client import IssuerFailed
-from dynamo.features.identity.issuers_api import describe_issuer_route
+from dynamo.features.identity.issuers_api import ISSUER_NAME
 from dynamo.features.identity.registry import NoSuchIssuer
 from dynamo.features.identity.rules.claims import KnownClaims
 from dynamo.features.identity.rules.identity_token import (
@@ -115,7 +115,10 @@ class SignInApi:
         return json_response(_SignInOptions(sorted(names)), headers=[_NO_STORE])
 
     @app.route("/v1/sign-in/<issuer>/start", methods=["POST"])
-    @describe_issuer_route(
+    @describe(
+        "Keys",
+        balancing="once",
+        path=ISSUER_NAME,
         needs="identity",
         body=_SignInStart,
         responses={200: _SignInRedirect},
@@ -145,7 +148,10 @@ class SignInApi:
         return json_response(_SignInRedirect(url, state, verifier), headers=[_NO_STORE])
 
     @app.route("/v1/sign-in/<issuer>/finish", methods=["POST"])
-    @describe_issuer_route(
+    @describe(
+        "Keys",
+        balancing="once",
+        path=ISSUER_NAME,
         needs="identity",
         body=_SignInCode,
         responses={200: _SignInSessions},

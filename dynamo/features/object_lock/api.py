@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime
-from functools import partial
 from typing import Annotated
 
 import attrs
@@ -41,8 +40,6 @@ _QUERY: ParameterTypes = {
     "version": documented(str, "The id of a version. The default is the current one.")
 }
 _ERRORS = (NoSuchFile, NoObjectLock)
-
-_describe_route = partial(describe, "Versions", balancing="repeat", query=_QUERY, errors=_ERRORS)
 
 
 class _NewRetention(msgspec.Struct, forbid_unknown_fields=True):
@@ -94,15 +91,25 @@ class FileLocksApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/retention/<rest:key>", methods=["GET"])
-    @_describe_route(needs="GetObjectRetention", responses={200: _VersionRetention})
+    @describe(
+        "Versions",
+        needs="GetObjectRetention",
+        balancing="repeat",
+        query=_QUERY,
+        responses={200: _VersionRetention},
+        errors=_ERRORS,
+    )
     async def get_retention(self, request: Request, bucket: str, key: str) -> HttpResponse:
         """Get the retention of a version."""
         with self._open_locks(request, bucket, key) as locks:
             return self._retention_response(*await locks.read_retention())
 
     @app.route("/v1/buckets/<bucket>/retention/<rest:key>", methods=["PUT"])
-    @_describe_route(
+    @describe(
+        "Versions",
         needs="PutObjectRetention",
+        balancing="repeat",
+        query=_QUERY,
         headers=IDEMPOTENCY_HEADER,
         body=_RetentionChange,
         responses={200: _VersionRetention},
@@ -123,7 +130,14 @@ class FileLocksApi:
         return self._retention_response(version_id, retention)
 
     @app.route("/v1/buckets/<bucket>/legal-hold/<rest:key>", methods=["GET"])
-    @_describe_route(needs="GetObjectLegalHold", responses={200: _VersionLegalHold})
+    @describe(
+        "Versions",
+        needs="GetObjectLegalHold",
+        balancing="repeat",
+        query=_QUERY,
+        responses={200: _VersionLegalHold},
+        errors=_ERRORS,
+    )
     async def get_legal_hold(self, request: Request, bucket: str, key: str) -> HttpResponse:
         """Get the legal hold of a version."""
         with self._open_locks(request, bucket, key) as locks:
@@ -131,8 +145,11 @@ class FileLocksApi:
         return json_response(_VersionLegalHold(version_id, status == "ON"))
 
     @app.route("/v1/buckets/<bucket>/legal-hold/<rest:key>", methods=["PUT"])
-    @_describe_route(
+    @describe(
+        "Versions",
         needs="PutObjectLegalHold",
+        balancing="repeat",
+        query=_QUERY,
         headers=IDEMPOTENCY_HEADER,
         body=_LegalHoldChange,
         responses={200: _VersionLegalHold},

@@ -17,7 +17,8 @@ from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.login import read_ca
 from dynamo.client.node_client import quote_segment
-from dynamo.features.deliveries.status_table import Json, fetch_deliveries, print_deliveries
+from dynamo.features.deliveries.status_client import fetch_deliveries
+from dynamo.features.deliveries.status_table import Json, print_deliveries
 from dynamo.text.phrases import escape_control_chars, render_names
 
 _VARIABLES = {"token": "DYNAMO_WEBHOOK_TOKEN", "secret": "DYNAMO_WEBHOOK_SECRET"}

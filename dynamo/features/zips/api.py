@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from functools import partial
 from typing import Annotated
 from urllib.parse import quote
 
@@ -48,8 +47,6 @@ _FOLDER: ParameterTypes = {
 }
 _ZIP = ResponseSpec({"application/zip": Binary}, "The zip file, with chunked transfer encoding.")
 
-_describe_route = partial(describe, "Files", needs="list", query=_FOLDER)
-
 log = make_logger()
 
 
@@ -74,7 +71,14 @@ class ZipsApi:
     app = ApiRoutes()
 
     @app.route("/v1/buckets/<bucket>/zip", methods=["GET"])
-    @_describe_route(balancing="slow", responses={200: _ZIP}, errors=(NoSuchFile,))
+    @describe(
+        "Files",
+        needs="list",
+        balancing="slow",
+        query=_FOLDER,
+        responses={200: _ZIP},
+        errors=(NoSuchFile,),
+    )
     async def zip_folder(self, request: Request, bucket: str) -> None:
         """Download a folder as a zip file.
 
@@ -84,8 +88,11 @@ class ZipsApi:
         await self._send_zip(request, decode_bucket(bucket), _read_prefix(request), None)
 
     @app.route("/v1/buckets/<bucket>/zip", methods=["POST"])
-    @_describe_route(
+    @describe(
+        "Files",
+        needs="list",
         balancing="slow",
+        query=_FOLDER,
         body={"application/x-www-form-urlencoded": _ZipChoiceJson},
         responses={200: _ZIP},
         errors=(NoSuchFile,),
@@ -98,7 +105,7 @@ class ZipsApi:
         await self._send_zip(request, decode_bucket(bucket), prefix, names)
 
     @app.route("/v1/buckets/<bucket>/zip/link", methods=["GET"])
-    @_describe_route(balancing="repeat", responses={200: _ZipLink})
+    @describe("Files", needs="list", balancing="repeat", query=_FOLDER, responses={200: _ZipLink})
     async def get_zip_link(self, request: Request, bucket: str) -> HttpResponse:
         """Get a presigned URL for downloading a zip file with POST."""
         name = decode_bucket(bucket)

@@ -7,7 +7,7 @@ from functools import partial
 
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.extension_points import ExtensionPoints
-from dynamo.kernel.assembly.limits import MemoryBudgets
+from dynamo.kernel.assembly.memory import MemoryBudgets
 from dynamo.kernel.assembly.storage import StorageParts
 from dynamo.kernel.gossip.datagram_codec import NONCE_BYTES, GossipCodec
 from dynamo.kernel.gossip.swim.machine import SwimMachine

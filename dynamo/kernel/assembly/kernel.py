@@ -4,23 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Any
 
 from twisted.internet.defer import maybeDeferred
 
 from dynamo.errors import DynamoError, StorageFault
-from dynamo.http.listening import BACKLOG, drain_site, listen_exclusively, wait_at_most
-from dynamo.http.optional_tls import OptionalTlsFactory
+from dynamo.http.listening import wait_at_most
 from dynamo.kernel.assembly.background import BackgroundTasks
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.coordinator import build_coordinator
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.extension_points import ExtensionPoints
 from dynamo.kernel.assembly.limits import SharedLimits
+from dynamo.kernel.assembly.peer_port import PeerPort
 from dynamo.kernel.assembly.replica import ReplicaParts
 from dynamo.kernel.assembly.storage import StorageParts
-from dynamo.kernel.peers.api import PeerApi
-from dynamo.kernel.peers.member_tls import accepts_plaintext
 from dynamo.kernel.rebalance.outdated_recovery import OutdatedNodeRecovery
 from dynamo.kernel.redundancy.comparison import ReplicaComparisonTracker
 from dynamo.kernel.redundancy.service import RedundancyService
@@ -28,9 +25,6 @@ from dynamo.kernel.settings import Settings
 
 ANNOUNCE_STOP_S = 5.0
 """Timeout for announcing shutdown to the other members."""
-
-PEER_GRACE_S = 1.0
-"""Grace period for in-flight peer requests at shutdown."""
 
 
 class Kernel:
@@ -85,7 +79,9 @@ class Kernel:
     def start(self) -> None:
         """Start serving peers and join the cluster. Raise `CannotListenError` if a port is in
         use."""
-        self._open_peer_port()
+        common_args = self.settings, self.env, self.extensions
+        self.peer_port = PeerPort(*common_args, self.cluster, self.replica, self.limits)
+        self.peer_port.open()
         self.join()
         self.cluster.view.watch_ring(self._prepare_reservations)
         self._prepare_reservations()
@@ -95,29 +91,6 @@ class Kernel:
             self.cluster.view, self.storage.decisions, self.env.rng
         )
         self._outdated_recovery.start()
-
-    def _open_peer_port(self) -> None:
-        """Start the inter-node listener: HTTP, over TLS if the cluster has a secret."""
-        env = self.env
-        cluster = self.cluster
-        messages = self.extensions.messages
-        fences = self.replica.tombstone_responder.fences
-        api = PeerApi(
-            self.replica.local, cluster.view, cluster.signer, env.wall_clock, messages, fences
-        )
-        self._peer_site = site = self.limits.build_peer_site(api.app)
-        factory: Any = site
-        if cluster.authenticator is not None:
-            factory = OptionalTlsFactory(
-                site, cluster.authenticator, env.reactor, self._accepts_plaintext, site.connections
-            )
-        address = self.settings.listen.cluster
-        self._peer_port = listen_exclusively(env.reactor, address, factory, BACKLOG)
-
-    def _accepts_plaintext(self) -> bool:
-        """Return True if members may still talk to this node without TLS."""
-        members = (peer.member for peer in self.cluster.view.peers.by_name.values())
-        return accepts_plaintext(self.settings.cluster, members)
 
     def _prepare_reservations(self) -> None:
         """Do the disk write that reserving dots requires now, so a later stall cannot block it."""
@@ -147,8 +120,7 @@ class Kernel:
         if last_requests is not None:
             await last_requests
         await wait_at_most(announcement, ANNOUNCE_STOP_S, self.env.reactor)
-        await maybeDeferred(self._peer_port.stopListening)
-        await drain_site(self._peer_site, PEER_GRACE_S, self.env.reactor)
+        await self.peer_port.close()
         self.background.runner.stop()
         self._outdated_recovery.stop()
         cluster.view.stop()
@@ -187,4 +159,4 @@ class Kernel:
     def _reconnect_peers(self) -> None:
         """Reopen all peer connections, so that they authenticate against the current CAs."""
         self.cluster.peer_agent.reset()
-        self._peer_site.close_connections()
+        self.peer_port.site.close_connections()

@@ -1,19 +1,13 @@
 """The memory, connections and open files that all requests to a node share.
 
-Clients and peers have separate budgets, so that neither can use up what the other needs.
-`limits.memory_bytes` is split into three, ordered to prevent distributed deadlock:
-
-1. A client request may wait for transfer memory and for peers.
-2. A transfer, such as a repair, waits only for peers.
-3. A peer request waits only for the local disk.
+Clients and peers have separate budgets, so that neither can use up what the other needs
+(`dynamo.kernel.assembly.memory`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from typing import Any
-
-from twisted.internet.interfaces import IReactorTime
 
 from dynamo.http.admission_queue import AdmissionQueue
 from dynamo.http.browser_guard import Guard, guard_peer_port
@@ -26,10 +20,10 @@ from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import ErrorFormat, Site, site
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.extension_points import ExtensionPoints
+from dynamo.kernel.assembly.memory import MemoryBudgets
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.settings import LimitsConfig
-from dynamo.runtime.memory_budget import MemoryBudget, ReservedBudget
 from dynamo.runtime.process_limits import return_free_memory
 
 RESERVED_FILES_MAX = 4096
@@ -40,30 +34,6 @@ BODY_SLACK = 1024 * 1024
 
 PEER_BODY_MAX = 64 * 1024 * 1024
 """Largest request body in bytes that a peer may send."""
-
-PEERS_PART = 0.25
-"""Fraction of memory reserved for peer requests."""
-
-TRANSFERS_PART = 0.125
-"""Fraction of memory reserved for repair, rebalancing and erasure coding."""
-
-TRANSFER_TIMEOUT_FACTOR = 3
-"""A transfer's maximum wait for memory, in request timeouts; earlier transfers may each time
-out."""
-
-
-class MemoryBudgets:
-    """The memory budgets for clients, peers and background transfers."""
-
-    def __init__(self, limits: LimitsConfig, clock: IReactorTime) -> None:
-        total_bytes = limits.memory_bytes
-        timeout = limits.request_timeout
-        peer_bytes = int(total_bytes * PEERS_PART)
-        transfer_bytes = int(total_bytes * TRANSFERS_PART)
-        self.clients = MemoryBudget(clock, total_bytes - peer_bytes - transfer_bytes, timeout)
-        self.peers = MemoryBudget(clock, peer_bytes, timeout)
-        wait_s = TRANSFER_TIMEOUT_FACTOR * timeout
-        self.transfers = ReservedBudget(clock, transfer_bytes, wait_s, self.clients)
 
 
 class SharedLimits:

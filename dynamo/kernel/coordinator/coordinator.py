@@ -30,8 +30,7 @@ from dynamo.kernel.coordinator.extension_points import (
     Files,
     require_extension,
 )
-from dynamo.kernel.coordinator.listing import PageQuery, collect_page
-from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.listing import PageQuery
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import (
     Attempt,
@@ -43,6 +42,7 @@ from dynamo.kernel.coordinator.requests import (
     WriteResult,
     never_disconnects,
 )
+from dynamo.kernel.coordinator.unversioned_files import UnversionedFiles
 from dynamo.kernel.coordinator.write_request import WriteRequest
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import Condition, PermissionGuard
@@ -53,7 +53,7 @@ from dynamo.kernel.model.formats.versions import (
     record_key,
     supports_object_lock,
 )
-from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES, Context, Record, Version
+from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES, Context, Version
 from dynamo.kernel.wire.context_token import ContextTokenCodec
 
 
@@ -368,31 +368,3 @@ class Coordinator(BucketOperations):
         # Records remember write ids of this length even after their version is superseded.
         attempt = attempt or Attempt(self.replicas.rng.randbytes(IDEMPOTENT_ID_BYTES), first=True)
         return ConditionalRequest(bucket, key, options, condition, attempt, client_left)
-
-
-@attrs.frozen
-class UnversionedFiles:
-    """The `Files` implementation for unversioned buckets: one record under each key."""
-
-    replicas: Replicas
-
-    def write(self, bucket: Bucket, key: str, request: WriteRequest) -> Awaitable[WriteResult]:
-        return self.replicas.writer.write(request)
-
-    def read(self, bucket: Bucket, key: str, options: RequestOptions) -> Awaitable[ReadResult]:
-        return self.replicas.read(bucket, key, options)
-
-    async def read_metadata(
-        self, bucket: Bucket, key: str, quorum: QuorumOptions, write_id: bytes
-    ) -> Record:
-        responses = await self.replicas.reader.read(bucket.bucket_id, key.encode(), quorum, False)
-        return responses.record
-
-    async def locate(self, bucket: Bucket, key: str, quorum: QuorumOptions) -> str:
-        return key
-
-    def list(self, bucket: Bucket, query: PageQuery, quorum: QuorumOptions) -> Awaitable[Page]:
-        first_request = query.first_scan(bucket.bucket_id, query.start_after.encode(), quorum)
-        return self.replicas.scanner.scan(
-            quorum, first_request, lambda scan: collect_page(scan, query)
-        )

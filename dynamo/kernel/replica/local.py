@@ -81,7 +81,7 @@ class LocalReplica:
             peer_messages.BucketSizes: self._handle_bucket_sizes,
             peer_messages.ChunksMissing: self._handle_chunks_missing,
             peer_messages.ChunkListRead: partial(self._when_loaded, self._handle_chunk_list),
-            peer_messages.ChunksVerify: lambda op: handle_verify(self, op),
+            peer_messages.ChunksVerify: partial(handle_verify, self),
             peer_messages.RecordsVerify: self._handle_records_verify,
             peer_messages.ChunksDiscard: self._handle_chunks_discard,
             peer_messages.Inspect: partial(self._when_loaded, self._handle_inspect),

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from itertools import count
 from random import Random
 from unittest.mock import patch
@@ -10,7 +13,8 @@ import pytest
 from blake3 import blake3
 
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.replica import local
+from dynamo.kernel.replica.local import Handler
+from dynamo.kernel.wire.peer_messages import ChunksVerify
 from tests.features.file_operations.paused_moves import begin_move, pause_once
 from tests.features.file_operations.store import Rest, Store, decode, problem
 
@@ -18,6 +22,23 @@ from tests.features.file_operations.store import Rest, Store, decode, problem
 @pytest.fixture(scope="module")
 def single_node():
     return Store(1)
+
+
+@contextmanager
+def watch_verifications(store: Store) -> Iterator[list[ChunksVerify]]:
+    """Collect the requests to verify chunks that any node handles."""
+    requests: list[ChunksVerify] = []
+
+    def note(handle: Handler, request: ChunksVerify) -> object:
+        requests.append(request)
+        return handle(request)
+
+    with ExitStack() as stack:
+        for node in store.cluster.nodes.values():
+            handlers = node.local.handlers
+            noting_handler = partial(note, handlers[ChunksVerify])
+            stack.enter_context(patch.dict(handlers, {ChunksVerify: noting_handler}))
+        yield requests
 
 
 def add_bucket(store, n):
@@ -67,10 +88,10 @@ def test_a_move_to_fewer_replicas_does_not_keep_only_the_corrupt_one(store):
 def test_a_completion_and_a_move_on_the_same_nodes_verify_no_chunk(store):
     bucket = store.add_bucket()
     part = Random(bucket.name).randbytes(70_000)
-    with patch.object(local, "handle_verify", wraps=local.handle_verify) as handle_verify:
+    with watch_verifications(store) as verifications:
         decode(bucket.upload("a", part, part))
         decode(bucket.move("a", "b"))
-    assert not handle_verify.called
+    assert not verifications
     assert bucket.get("b").body == 2 * part
 
 
@@ -128,13 +149,13 @@ def test_a_copy_that_reads_a_corrupt_file_reports_the_damage(single_node):
 def test_a_sole_replica_is_not_read_if_no_other_content_is_replaced(single_node):
     bucket = single_node.add_bucket()
     content = put_new_content(bucket, "a")
-    with patch.object(local, "handle_verify", wraps=local.handle_verify) as handle_verify:
+    with watch_verifications(single_node) as verifications:
         decode(bucket.move("a", "b"))
         decode(bucket.copy("b", "b", content_type="text/plain"))
-        assert not handle_verify.called
+        assert not verifications
         bucket.put("c", b"replaced")
         decode(bucket.move("b", "c"))
-        assert handle_verify.called
+        assert verifications
     assert bucket.get("c").body == content
 
 

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 
-import attrs
-
 from dynamo.features.access.rules.bucket_policy import parse_policy
 from dynamo.features.access.rules.statements import Policy
 from dynamo.features.apply.rules.bucket_plan import plan_bucket
@@ -17,10 +15,10 @@ from dynamo.features.apply.rules.declaration import ALL_BUCKETS, Declaration, En
 from dynamo.features.apply.rules.documents import encode_policy
 from dynamo.features.apply.rules.key_plan import KeyPlanner
 from dynamo.features.apply.rules.leftovers import review_other_buckets, review_other_keys
+from dynamo.features.apply.rules.named_keys import resolve_key
 from dynamo.features.apply.rules.state import State
 from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Phase, Plan
 from dynamo.text.keys import is_session_arn
-from dynamo.text.phrases import render_names
 
 
 def make_plan(declaration: Declaration, state: State, *, force: bool) -> Plan:
@@ -32,7 +30,7 @@ def make_plan(declaration: Declaration, state: State, *, force: bool) -> Plan:
         for name, bucket in declaration.buckets.items()
         if bucket.settings.get("policy")
     }
-    resolved_keys = (_resolve_key(plan, key, state) for key in declaration.keys.values())
+    resolved_keys = (resolve_key(plan, key, state) for key in declaration.keys.values())
     keys = [key for key in resolved_keys if key is not None]
     changed_policies = [s.entry.name for s in plan.steps if s.phase == Phase.BUCKET_POLICIES]
     key_names = _list_final_keys(keys, state)
@@ -53,27 +51,6 @@ def make_plan(declaration: Declaration, state: State, *, force: bool) -> Plan:
         plan.warnings.append(Note(WHOLE_FILE, message))
     plan.steps.sort(key=lambda step: step.phase)
     return plan
-
-
-def _resolve_key(plan: Plan, key: Entry, state: State) -> Entry | None:
-    """Return the entry under the ID of its key, or None if it is ambiguous.
-
-    If no key has an entry's ID, the entry means the key to which `dynamo key make` gave that name.
-    """
-    key_ids = state.named_keys.get(key.name, [])
-    if not key_ids:
-        return key
-    if len(key_ids) > 1:
-        message = f"Several keys have the name {key.name}: {render_names(key_ids)}. Write one ID."
-        plan.blockers.append(Note(key.source.line, message))
-        return None
-    if key.is_revoked:
-        message = (
-            f"The key named {key.name} has the ID {key_ids[0]}, which its clients use. Write that "
-            "ID here, or a later run will revoke the next key of that name too."
-        )
-        plan.warnings.append(Note(key.source.line, message))
-    return attrs.evolve(key, name=key_ids[0])
 
 
 def _list_final_keys(keys: Sequence[Entry], state: State) -> dict[str, str]:

@@ -18,9 +18,9 @@ from dynamo.cli_support.terminal import ProgressBar, print_table, print_text
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.features.deliveries.rules.names import make_target_name
+from dynamo.features.deliveries.status_client import fetch_deliveries
 from dynamo.features.deliveries.status_table import (
     Json,
-    fetch_deliveries,
     format_refused,
     has_only_refused,
     print_deliveries,

@@ -17,11 +17,9 @@ from dynamo.errors import MissingChunks, QuorumNotMet, UnreadableContent
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkTargets
 from dynamo.kernel.coordinator.bodies.chunk_lists import ChunkListCache, fetch_chunk_list
 from dynamo.kernel.coordinator.bodies.downloads import (
-    LISTED_CHUNKS_MAX,
     PIECE_BYTES,
     ChunkLease,
     ChunkOrigin,
-    VersionLease,
     fetch_unleased_span,
     send_spans,
 )
@@ -33,6 +31,7 @@ from dynamo.kernel.coordinator.bodies.uploads import (
     StoredBody,
     StreamedBody,
 )
+from dynamo.kernel.coordinator.bodies.version_leases import LISTED_CHUNKS_MAX, VersionLease
 from dynamo.kernel.coordinator.extension_points import Cipher, ErasureCodedReader, require_extension
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replicas import Replicas

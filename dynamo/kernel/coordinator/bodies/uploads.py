@@ -34,6 +34,7 @@ from dynamo.kernel.coordinator.bodies.chunk_fan_out import (
     ChunkTargets,
     release_upload_pins,
 )
+from dynamo.kernel.coordinator.bodies.chunk_maker import ChunkMaker
 from dynamo.kernel.coordinator.bodies.downloads import (
     CHUNK_HEDGE_DELAY_S,
     ChunkLease,
@@ -175,38 +176,6 @@ class StreamedBody:
         except MissingChunks as error:
             raise UnreadableContent(error.digests) from error
         return b"".join(pieces)
-
-
-class ChunkMaker:
-    """Encrypts and hashes the chunks of an upload, and computes its ETag.
-
-    Any thread may use it, but only one at a time.
-    """
-
-    def __init__(self, upload: Upload) -> None:
-        self._encrypt = upload.encrypt
-        self._hasher = blake3() if upload.describe is None else None
-        """Running hash of the plaintext. None if the caller supplies the ETag."""
-        self._is_first = True
-
-    @property
-    def only_hashes_once(self) -> bool:
-        """True if each chunk needs just one BLAKE3 pass, which is cheaper than a thread handoff."""
-        return self._encrypt is None and self._hasher is None
-
-    def make_chunk(self, piece: bytes) -> tuple[bytes, bytes]:
-        """Return the digest and the stored bytes of the body's next chunk."""
-        is_first, self._is_first = self._is_first, False
-        if self._hasher is not None:
-            self._hasher.update(piece)
-            if is_first and self._encrypt is None:
-                return self._hasher.digest(), piece
-        chunk = piece if self._encrypt is None else self._encrypt(piece)
-        return blake3(chunk).digest(), chunk
-
-    def etag(self) -> str:
-        """Return the BLAKE3 ETag of the data so far, or "" if the caller supplies the ETag."""
-        return "" if self._hasher is None else self._hasher.hexdigest()
 
 
 @attrs.define(eq=False, repr=False)

@@ -34,6 +34,7 @@ from dynamo.kernel.gossip.swim.member_table import MemberEntry, MemberTable
 from dynamo.kernel.gossip.swim.messages import State
 from dynamo.kernel.gossip.swim.probing import Prober
 from dynamo.kernel.gossip.swim.refutation import Refutation
+from dynamo.kernel.gossip.swim.remembered import RememberedMembers
 from dynamo.kernel.gossip.swim.state import MachineState
 from dynamo.kernel.hosts import host_of, is_first, process_index_of
 
@@ -55,23 +56,6 @@ def exchange_interval_scale(member_count: int) -> int:
     grows more slowly than the cluster.
     """
     return max(1, (member_count - 1).bit_length() - 4)
-
-
-class RememberedMembers:
-    """The valid persisted records of all members other than `me`, classified for startup.
-
-    A stored failure may be long over, so every member is presumed up unless it announced a
-    shutdown. Gossip and the peer table both start from this classification.
-    """
-
-    def __init__(self, me: str, records: Iterable[MemberRecord]) -> None:
-        peers = [member for member in records if member.name != me and not validation_error(member)]
-        self.presumed_up = [member for member in peers if member.liveness is not Liveness.LEFT]
-        """Members that serve as seeds, and that get a handshake before this node is ready."""
-        self.presumed_down = [member for member in peers if member.liveness is Liveness.LEFT]
-        """Members that were stopped or have left the ring. Startup does not wait for them."""
-        self.possibly_restarted = [member for member in self.presumed_down if not member.has_left]
-        """Stopped members, which requests still try until gossip has had time to report them."""
 
 
 @attrs.define(eq=False, repr=False)

@@ -39,7 +39,7 @@ from dynamo.kernel.gossip.swim.effects import (
 )
 from dynamo.kernel.gossip.swim.indirect_probing import ProbeRelay
 from dynamo.kernel.gossip.swim.introductions import MemberVerifier
-from dynamo.kernel.gossip.swim.joining import Joiner, RememberedMembers
+from dynamo.kernel.gossip.swim.joining import Joiner
 from dynamo.kernel.gossip.swim.lineages import LineageAllowlist
 from dynamo.kernel.gossip.swim.liveness_rules import LivenessRules
 from dynamo.kernel.gossip.swim.member import (
@@ -62,6 +62,7 @@ from dynamo.kernel.gossip.swim.messages import (
 )
 from dynamo.kernel.gossip.swim.probing import ProbeOutcome, Prober
 from dynamo.kernel.gossip.swim.refutation import Refutation
+from dynamo.kernel.gossip.swim.remembered import RememberedMembers
 from dynamo.kernel.gossip.swim.reminders import ReminderSender
 from dynamo.kernel.gossip.swim.settings import GossipSettings
 from dynamo.kernel.gossip.swim.state import NEVER, LocalHealthScore, MachineState

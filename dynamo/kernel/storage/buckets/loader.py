@@ -2,46 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 import attrs
 from twisted.python.failure import Failure
 
 from dynamo.errors import Corrupt, DynamoError, StorageFault
-from dynamo.kernel.merkle import MASK
 from dynamo.kernel.model.bucket import Bucket, describe_name
 from dynamo.kernel.storage.buckets import index
-from dynamo.kernel.storage.buckets.digests import digest_state
 from dynamo.kernel.storage.buckets.purged import PurgedBucketIndex
-from dynamo.kernel.storage.disk.engine import Engine, Transaction, View
+from dynamo.kernel.storage.buckets.summary import TableSummary, summarize_table
+from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.row_codec import STATE
-
-
-class TableSummary(NamedTuple):
-    digest: int
-    """The sum of the digests of all states."""
-
-    purged_names: dict[bytes, str]
-    """The names of the purged buckets, by bucket id."""
-
-    uncleaned_ids: list[bytes]
-    """Those that have records on this node."""
-
-
-def summarize_table(states: Iterable[Bucket], view: View) -> TableSummary:
-    """Derive from a full scan what the index would tell, for a store that has none."""
-    digest = 0
-    purged_names = {}
-    for state in states:
-        digest += digest_state(state)
-        for bucket_id in index.list_purged_ids(Bucket(state.name), state):
-            purged_names[bucket_id] = state.name
-    uncleaned_ids = [bucket_id for bucket_id in purged_names if index.has_records(view, bucket_id)]
-    return TableSummary(digest & MASK, purged_names, uncleaned_ids)
 
 
 class StateCache(Protocol):

@@ -116,6 +116,10 @@ class RecordReader:
 
     # Reads that do not block the reactor on a slow disk.
 
+    def read_in_thread(self, read: Callable[[View], T]) -> Deferred[T]:
+        """Run `read` on the last commit, in a reader thread."""
+        return self.preloader.call(lambda: read(self.engine.view()))
+
     def fetch(
         self,
         bucket_id: bytes,
