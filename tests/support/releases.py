@@ -29,6 +29,7 @@ from dynamo.kernel.wire.protocol import (
     RELEASE_0_9,
     RELEASE_0_10,
     RELEASE_0_11,
+    RELEASE_0_12,
     RESERVED_DOTS,
 )
 from tests.support.processes import ROOT, START_S
@@ -106,6 +107,7 @@ RELEASES = (
     Release("0.9.0", "75ecb50c48b87bf619a7aa6bd63b4d5f9b5cd18f", RELEASE_0_9),
     Release("0.10.0", "ba2d5b4bb2120817bf48de7b6899ac4b7b00ae18", RELEASE_0_10),
     Release("0.11.0", "17974e9045c416382e9cf61ab1be419b0fc33b6a", RELEASE_0_11),
+    Release("0.12.0", "c2af965f82c060120024b7aa95eda79409897019", RELEASE_0_12),
 )
 BY_NAME = {release.name: release for release in RELEASES}
 RECENT = RELEASES[-2:]

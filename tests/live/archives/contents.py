@@ -92,6 +92,8 @@ class Contents:
             (protocol.IDENTITY_POLICIES, self._add_identity_policy),
             (protocol.RELEASE_0_6, self._add_issuer),
             (protocol.CODED_FILES, self._back_up),
+            (protocol.RESTORED_SNAPSHOTS, self._restore_bucket),
+            (protocol.RELEASE_0_12, self._compact),
             (FIRST.protocol, self._add_large_files),
             (SECOND.protocol, self._add_uploads),
             (protocol.CODED_FILES, self._add_coded_files),
@@ -316,7 +318,7 @@ class Contents:
 
     async def _back_up(self) -> None:
         """Only the release that introduced a costly part of the format gets that part."""
-        release, folder = self._deployment.release, self._deployment.folder
+        release = self._deployment.release
         if release.name == "0.4.0":
             await self._put("/v1/buckets/plain/objects/chunks", make_body(MIB + 100))
         if release.name == "0.7.0":
@@ -324,17 +326,42 @@ class Contents:
                 await self._administer("DELETE", f"/v1/keys/{await self._add_key('revoked')}")
         for key in ("full", "incremental"):
             await self._put(f"/history/{key}", key.encode())
-            await deferToThread(
-                run_python,
-                release.code,
-                *("-m", "dynamo.cli", "backup", "make", str(folder / "backup")),
-                DYNAMO_NODE=self._store.entry.url,
-                DYNAMO_ADMIN_TOKEN=ADMIN,
-                DYNAMO_BACKUP_PASSPHRASE=PASSPHRASE,
-                XDG_CONFIG_HOME=str(folder / "home"),
-                XDG_STATE_HOME=str(folder / "home"),
-            )
+            await self._run_backup_command("make")
         self._manifest.backed_up = await self._record()
+
+    async def _run_backup_command(self, subcommand: str, *arguments: str) -> None:
+        folder = self._deployment.folder
+        await deferToThread(
+            run_python,
+            self._deployment.release.code,
+            *("-m", "dynamo.cli", "backup", subcommand, str(folder / "backup"), *arguments),
+            DYNAMO_NODE=self._store.entry.url,
+            DYNAMO_ADMIN_TOKEN=ADMIN,
+            DYNAMO_BACKUP_PASSPHRASE=PASSPHRASE,
+            XDG_CONFIG_HOME=str(folder / "home"),
+            XDG_STATE_HOME=str(folder / "home"),
+        )
+
+    async def _restore_bucket(self) -> None:
+        """The bucket records the snapshot."""
+        await self._run_backup_command("restore", "history", "--as", "standby", "--yes")
+        self._expect("/standby/incremental", b"incremental")
+
+    async def _compact(self) -> None:
+        """Free enough pages for a compaction, which writes the meta pages of n2's new database."""
+        node = self._cluster["n2"]
+
+        async def has_compacted() -> bool:
+            return "Compacted the database" in node.log_text()
+
+        await self._require("PUT", "/v1/buckets/emptied")
+        paths = [f"/v1/buckets/emptied/objects/{number}?w=3" for number in range(160)]
+        for number, path in enumerate(paths):
+            await self._require("PUT", path, make_body(60_000 + number))
+        for path in paths:
+            await self._require("DELETE", path)
+        await self._administer("POST", "/v1/background/compaction/hurry")
+        await until(has_compacted, "n2 has compacted its database")
 
     async def _add_large_files(self) -> None:
         """A record with over 128 chunks has a summary. Equal chunks are stored once."""
