@@ -1,6 +1,6 @@
 name: Release
 
-# CONTRIBUTING.md describes the repository's settings, and what to do after a failure.
+# docs/internals/releasing.md describes the repository's settings, and what to do after a failure.
 on:
   push:
     tags: ["v[0-9]*"]

@@ -1,4 +1,4 @@
-"""Finds the steps of the release list in CONTRIBUTING.md that are not done.
+"""Finds the steps of docs/internals/releasing.md that are not done.
 
 Each check yields a message for each problem, with its remedy.
 """
