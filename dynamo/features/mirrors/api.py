@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import Any, Literal
 
 import attrs
@@ -150,11 +149,6 @@ class _VerifiedPage(msgspec.Struct):
     """The value to pass as `after` to get the next page, or null on the last page."""
 
 
-_describe_change = partial(
-    describe, "Mirrors", needs="PutReplicationConfiguration", balancing="once"
-)
-
-
 @attrs.define(eq=False, repr=False)
 class MirrorsApi:
     mirrors: Mirrors
@@ -176,8 +170,13 @@ class MirrorsApi:
         return json_response(_Mirrors(mirrors))
 
     @app.route("/v1/buckets/<bucket>/mirrors", methods=["POST"])
-    @_describe_change(
-        body=_NewMirror, responses={200: _AddedMirror}, errors=(REMOTE_FAILED, SettingsFull)
+    @describe(
+        "Mirrors",
+        needs="PutReplicationConfiguration",
+        balancing="once",
+        body=_NewMirror,
+        responses={200: _AddedMirror},
+        errors=(REMOTE_FAILED, SettingsFull),
     )
     async def add_mirror(self, request: Request, bucket: str) -> HttpResponse:
         """Create or update a mirror, and rescan all files."""
@@ -222,7 +221,10 @@ class MirrorsApi:
         return json_response(_AddedMirror(**fields, loses_versions=loses_versions, limits=limits))
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>", methods=["DELETE"])
-    @_describe_change(
+    @describe(
+        "Mirrors",
+        needs="PutReplicationConfiguration",
+        balancing="once",
         path=_ID_PARAMETER,
         responses={204: ResponseSpec(description="The mirror was removed.")},
         errors=(_NO_MIRROR,),
@@ -251,8 +253,14 @@ class MirrorsApi:
         return HttpResponse(204, [])
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>/resume", methods=["POST"])
-    @_describe_change(
-        path=_ID_PARAMETER, body=_Resumption, responses={200: _Mirror}, errors=(_NO_MIRROR,)
+    @describe(
+        "Mirrors",
+        needs="PutReplicationConfiguration",
+        balancing="once",
+        path=_ID_PARAMETER,
+        body=_Resumption,
+        responses={200: _Mirror},
+        errors=(_NO_MIRROR,),
     )
     async def resume_mirror(self, request: Request, bucket: str, mirror_id: str) -> HttpResponse:
         """Rescan all files of a mirror, and optionally resolve its conflicts."""
@@ -289,7 +297,10 @@ class MirrorsApi:
         )
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>/verify", methods=["POST"])
-    @_describe_change(
+    @describe(
+        "Mirrors",
+        needs="PutReplicationConfiguration",
+        balancing="once",
         path=_ID_PARAMETER,
         body=_Verification,
         responses={200: _VerifiedPage},

@@ -245,15 +245,29 @@ class Replicator:
                 is_two_way=capabilities.greeting is not None and capabilities.greeting.has_mirrors,
             )
             source = self._open_source(rule_guard, sends=task in ("follow", "repair"))
-            job = source, rule_guard, task, comparer
-            greeting = capabilities.greeting
             sync: ClusterSyncBatch | S3SyncBatch
-            if greeting is None:
-                with_versions = self.copies_versions(capabilities)
-                sync = S3SyncBatch(*job, self._uploader, self._labels, with_versions, on_uploaded)
+            if capabilities.greeting is None:
+                sync = S3SyncBatch(
+                    source=source,
+                    guard=rule_guard,
+                    task=task,
+                    comparer=comparer,
+                    uploader=self._uploader,
+                    labels=self._labels,
+                    copies_versions=self.copies_versions(capabilities),
+                    on_uploaded=on_uploaded,
+                )
             else:
-                site = make_site_id(self.coordinator, self.bucket)
-                sync = ClusterSyncBatch(*job, self.target, self.encryption, site, greeting)
+                sync = ClusterSyncBatch(
+                    source=source,
+                    guard=rule_guard,
+                    task=task,
+                    comparer=comparer,
+                    target=self.target,
+                    encryption=self.encryption,
+                    site=make_site_id(self.coordinator, self.bucket),
+                    greeting=capabilities.greeting,
+                )
             try:
                 mismatches |= await sync.sync_files(rule_files)
             except DeliveryFailed:

@@ -36,7 +36,6 @@ _RECEIVER_ERRORS = frozenset((401, 403, 404, 405, 408, 429, 502, 503, 504))
 """HTTP statuses that indicate a problem with the receiver rather than with one event."""
 
 _OVERLOADED = frozenset((429, 503, 504))
-UPLOADS_MAX = 10_000
 
 
 @attrs.define(eq=False, repr=False)
@@ -96,7 +95,7 @@ class WebhookClient:
         self, webhook: Webhook, http: HttpClientFactory, wall_ms: Callable[[], int]
     ) -> None:
         self.webhook = webhook
-        self.uploads = ReportedUploadCache(UPLOADS_MAX)
+        self.uploads = ReportedUploadCache()
         self.client = http.make_client(webhook.url, ca=webhook.ca, timeout_s=webhook.timeout)
         self._clock = http.reactor
         self._wall_ms = wall_ms

@@ -25,6 +25,9 @@ STAGED = "staged/"
 TIMEOUT_S = 60.0
 """Maximum time for which a cluster may be unavailable."""
 
+STALE_ATTEMPTS_MAX = 3
+"""How often a request is sent if the node has closed the kept-alive connection."""
+
 
 class MirrorViolation(Exception):
     """A mirroring guarantee was violated."""
@@ -101,12 +104,13 @@ class MirrorSite:
             headers.append((b"x-amz-copy-source", copy_source.encode()))
         request = request_bytes(method.encode(), path.encode(), headers, body)
         address = self.world.address(coordinator or self.names[0], port)
-        while True:
+        for _ in range(STALE_ATTEMPTS_MAX):
             response = self.world.schedule.wait(
                 self._client.send(address, request, timeout_s=TIMEOUT_S)
             )
             if not response.stale:
                 return response
+        raise MirrorViolation(f"{method} {path} finds only connections that the node has closed.")
 
     def request_with_retries(self, method: str, path: str, body: bytes = b"") -> Response:
         """Retry a request until it succeeds or returns 404."""

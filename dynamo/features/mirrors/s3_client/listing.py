@@ -21,6 +21,14 @@ class ListingEntry(NamedTuple):
     size: int = 0
 
 
+class TargetListingPage(NamedTuple):
+    """One listing response. It may be empty even if more pages follow."""
+
+    entries: list[ListingEntry]
+    next: dict[str, str] | None
+    """Query parameters for the next page, or None on the last page."""
+
+
 def make_listing_query(prefix: str, *, with_versions: bool) -> dict[str, str]:
     """Return the query parameters common to all pages of a listing."""
     type_query = {"versions": ""} if with_versions else {"list-type": "2"}
@@ -37,10 +45,7 @@ def make_start_query(key: str, version_id: str, *, with_versions: bool) -> dict[
     }
 
 
-def parse_listing(
-    root: Element, *, with_versions: bool
-) -> tuple[list[ListingEntry], dict[str, str] | None]:
-    """Return a page, and the query for the next one or None. An empty page need not be the last."""
+def parse_listing(root: Element, *, with_versions: bool) -> TargetListingPage:
     decode = unquote_plus if root.findtext("EncodingType") == "url" else str
     entries = [
         ListingEntry(
@@ -56,12 +61,14 @@ def parse_listing(
         if element.tag in ("Contents", "Version", "DeleteMarker")
     ]
     if root.findtext("IsTruncated") != "true":
-        return entries, None
+        return TargetListingPage(entries, None)
     if with_versions:
         key, version_id = (root.findtext(f"Next{name}Marker", "") for name in ("Key", "VersionId"))
-        return entries, make_start_query(decode(key), version_id, with_versions=True)
+        return TargetListingPage(
+            entries, make_start_query(decode(key), version_id, with_versions=True)
+        )
     if token := root.findtext("NextContinuationToken"):
-        return entries, {"continuation-token": token}
+        return TargetListingPage(entries, {"continuation-token": token})
     # Providers that support only ListObjects v1 ignore `start-after`.
     marker = decode(root.findtext("NextMarker", "")) or (entries[-1].key if entries else "")
-    return entries, {"marker": marker}
+    return TargetListingPage(entries, {"marker": marker})

@@ -42,11 +42,27 @@ _COMMON_FIELDS = {
 """The fields that all records share."""
 
 
-ReportedUploadCache = BoundedMap[int, None]
-"""The hashes of the uploads recently reported to a webhook.
+UPLOADS_MAX = 10_000
 
-Many receivers copy each new file in place, which could otherwise repeat the event forever.
-"""
+
+class ReportedUploadCache:
+    """The uploads recently reported to a webhook.
+
+    Many receivers copy each new file in place, which could otherwise repeat the event forever.
+    """
+
+    def __init__(self) -> None:
+        self._hashes = BoundedMap[int, None](UPLOADS_MAX)
+
+    def add(self, bucket: str, change: Change) -> None:
+        self._hashes[_hash_upload(bucket, change)] = None
+
+    def has(self, bucket: str, change: Change) -> bool:
+        return _hash_upload(bucket, change) in self._hashes
+
+
+def _hash_upload(bucket: str, change: Change) -> int:
+    return hash((bucket, change.key, change.version and encode_upload_event(change.version)))
 
 
 class S3EventEncoder:
@@ -79,7 +95,7 @@ class S3EventEncoder:
         """Remember delivered uploads, so that an in-place copy does not report them again."""
         for change in changes:
             if change.event == "stored" and self._find_rule(COPY, change.key) is None:
-                self._sent_uploads[self._hash_upload(change)] = None
+                self._sent_uploads.add(self._bucket_name, change)
 
     def encode_events(self, changes: Sequence[Change]) -> bytes:
         """Return a request body with one record per matching change, or b"" if none match."""
@@ -97,20 +113,17 @@ class S3EventEncoder:
         """Return a change's event name and the id of the matching rule, or None."""
         event = event_name(change)
         rule_id = self._find_rule(event, change.key)
-        if rule_id is None and event == COPY and not self._was_reported(change):
+        if (
+            rule_id is None
+            and event == COPY
+            and not self._sent_uploads.has(self._bucket_name, change)
+        ):
             event = coalesced_event_name(change)
             rule_id = self._find_rule(event, change.key)
         elif rule_id is None and change.is_expired:
             event = EXPIRIES[event]
             rule_id = self._find_rule(event, change.key)
         return None if rule_id is None else (event, rule_id)
-
-    def _was_reported(self, change: Change) -> bool:
-        return self._hash_upload(change) in self._sent_uploads
-
-    def _hash_upload(self, change: Change) -> int:
-        upload = change.version and encode_upload_event(change.version)
-        return hash((self._bucket_name, change.key, upload))
 
     def _find_rule(self, event: str, key: str) -> str | None:
         """Return the id of the first rule that matches an event and key."""
