@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.ssl import CertificateOptions
 
-from dynamo.features.access.gate import enforce_key_limits
+from dynamo.features.access.key_limits import enforce_key_limits
 from dynamo.http import request_head as heads
 from dynamo.http.client_progress import BYTES_PER_S_MIN, READER_PAUSE_S
 from dynamo.http.connections import GUESTS_MAX, STALLED_S, ConnectionTracker

@@ -5,12 +5,13 @@ and grants are stored in the kernel's replicated bucket table.
 
     service           assembles these parts for a node
     credentials       authenticates a request
-    gate              checks the permission that a route declares, and the limits per key
+    gate              checks the permission that a route declares
     private_responses marks responses for caches and browsers
     permissions       the permission checks available to handlers
     limited_access    describes each check as an operation, and enforces the decision
     request_values    parses a request's connection, signature and arguments
     policy_problems   the policies that `dynamo doctor` reports
+    key_limits        per-key limits on connections and memory
     keys, keys_api    manage keys, grants and the admin token
     links_api         creates presigned URLs
     bucket_cors       applies a bucket's CORS rules; `rest_cors` says where under `/v1`

@@ -33,7 +33,7 @@ from dynamo.features.access.rules.signature_v4 import (
     read_signature,
     signing_key,
 )
-from dynamo.features.key_usage.recorder import KeyUseRecorder
+from dynamo.features.key_usage.recorder import KeyUseListener
 from dynamo.http.request import Request
 from dynamo.text.credentials import diagnose_credential
 from dynamo.text.keys import ID_BYTES_MAX, SESSION_ID, decode_credential
@@ -151,8 +151,7 @@ class Credentials:
     initial_admin_token: str | None = None
     """The token that this node is about to give its new cluster. It is valid until that has one."""
 
-    usage: KeyUseRecorder = attrs.field(kw_only=True)
-    """Is told of each key that a client has proven to hold."""
+    usage: KeyUseListener = attrs.field(factory=KeyUseListener)
 
     def identify(self, request: Request, host_bucket: str | None = None) -> Principal:
         """Authenticate a request. Raise `AccessDenied` if its credential is invalid.

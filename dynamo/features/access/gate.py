@@ -8,8 +8,9 @@ from contextlib import suppress
 import attrs
 from msgspec.structs import replace
 
-from dynamo.errors import AccessDenied, DynamoError, NoSuchBucket, Overloaded
+from dynamo.errors import AccessDenied, DynamoError, NoSuchBucket
 from dynamo.features.access.credentials import NOBODY, Credentials, Principal, SessionEnded
+from dynamo.features.access.key_limits import enforce_key_limits
 from dynamo.features.access.limited_access import (
     REST_ACTIONS,
     AuthorizationSources,
@@ -25,7 +26,6 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.runtime.byte_source import LARGE_READ
 
 _BASIC_CHALLENGE = (b"WWW-Authenticate", b'Basic realm="dynamo", charset="UTF-8"')
 
@@ -173,26 +173,6 @@ class AccessGate:
         elif permission not in ("handler", "identity"):
             raise ValueError(f"{permission!r} is not a requirement that a route can declare.")
         return None
-
-
-def enforce_key_limits(request: Request, key_id: str, share: float) -> None:
-    """Raise `Overloaded` if a key uses more than the fraction `share` of connections or memory.
-
-    So one key cannot starve the others. A connection carries one request at a time, so the
-    connection limit also bounds concurrency.
-    """
-    connections = request.site.connections
-    memory = request.site.budget
-    connections.assign_key(request.channel, key_id)
-    if not connections.enforce_key_limit(key_id, int(connections.limit * share)):
-        raise Overloaded("connection limit per access key")
-    bytes_max = memory.limit * share
-    if memory.used <= bytes_max:
-        return  # Total usage is within the limit, so this key's is too.
-    channels = connections.list_by_key(key_id)
-    key_bytes = sum(channel.charged_bytes + LARGE_READ * channel.is_busy for channel in channels)
-    if key_bytes > bytes_max:
-        raise Overloaded("memory budget per access key")
 
 
 def _authorize_route_action(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from functools import partial
 from typing import Annotated
 
 import attrs
@@ -75,11 +74,6 @@ _NEW_KEY_BYTES_MAX = BODY_BYTES_MAX + 2 * POLICY_BYTES_MAX
 """Escaping may double the size of the policy."""
 
 KEY_ID: ParameterTypes = {"key_id": documented(str, "The id of an access key.")}
-describe_key_route = partial(describe, "Keys", balancing="once", path=KEY_ID)
-"""Describes a route of the admin below `/v1/keys/<key_id>`."""
-
-_describe_owner_route = partial(describe, "Keys", needs="own bucket", balancing="repeat")
-
 _GRANT_FILTERS: ParameterTypes = {
     "right": documented(RightName, "Remove only this permission."),
     "prefix": documented(str, "Remove only the grants for this prefix."),
@@ -259,6 +253,7 @@ class KeysApi:
     @app.route("/v1/keys", methods=["POST"])
     @describe(
         "Keys",
+        needs="admin",
         balancing="once",
         body=_NewKeyJson,
         responses={201: _MadeKeyJson, 204: ResponseSpec(None, "The dry run found no obstacle.")},
@@ -292,8 +287,14 @@ class KeysApi:
         return self._secret_response(new_key, 201)
 
     @app.route("/v1/keys/<key_id>/rotate", methods=["POST"])
-    @describe_key_route(
-        body=_KeyRotationJson, responses={200: _MadeKeyJson}, errors=(NoSuchKey, UnsupportedFeature)
+    @describe(
+        "Keys",
+        needs="admin",
+        balancing="once",
+        path=KEY_ID,
+        body=_KeyRotationJson,
+        responses={200: _MadeKeyJson},
+        errors=(NoSuchKey, UnsupportedFeature),
     )
     async def rotate_key(self, request: Request, key_id: str) -> HttpResponse:
         """Replace the secret of an access key, keeping its ID, permissions and buckets."""
@@ -306,7 +307,11 @@ class KeysApi:
         return self._secret_response(new_key, 200)
 
     @app.route("/v1/keys/<key_id>/expiry", methods=["PUT"])
-    @describe_key_route(
+    @describe(
+        "Keys",
+        needs="admin",
+        balancing="once",
+        path=KEY_ID,
         body=_KeyExpiryJson,
         responses={204: ResponseSpec(None, "All nodes that are up apply the new expiry.")},
         errors=(NoSuchKey,),
@@ -330,7 +335,7 @@ class KeysApi:
         return json_response(content, status, [(b"Cache-Control", b"no-store")])
 
     @app.route("/v1/keys", methods=["GET"])
-    @describe("Keys", balancing="repeat", responses={200: _KeysJson})
+    @describe("Keys", needs="admin", balancing="repeat", responses={200: _KeysJson})
     async def list_keys(self, request: Request) -> HttpResponse:
         """List the access keys, without their secrets."""
         read_query(request, NO_PARAMETERS)
@@ -347,7 +352,11 @@ class KeysApi:
         return json_response(_KeysJson(descriptions, survey.silent_nodes))
 
     @app.route("/v1/keys/<key_id>", methods=["DELETE"])
-    @describe_key_route(
+    @describe(
+        "Keys",
+        needs="admin",
+        balancing="once",
+        path=KEY_ID,
         headers=IDEMPOTENCY_HEADER,
         responses={200: _RevokedKeyJson},
         errors=(NoSuchKey, ResultReplaced),
@@ -365,6 +374,7 @@ class KeysApi:
     @app.route("/v1/token", methods=["PUT"])
     @describe(
         "Keys",
+        needs="admin",
         balancing="once",
         body=_NewTokenJson,
         responses={
@@ -384,7 +394,7 @@ class KeysApi:
         return HttpResponse(204, [])
 
     @app.route("/v1/buckets/<bucket>/keys", methods=["GET"])
-    @_describe_owner_route(responses={200: _RightsJson})
+    @describe("Keys", needs="own bucket", balancing="repeat", responses={200: _RightsJson})
     async def list_rights(self, request: Request, bucket: str) -> HttpResponse:
         """List the grants in a bucket."""
         read_query(request, NO_PARAMETERS)
@@ -402,7 +412,10 @@ class KeysApi:
         )
 
     @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["PUT"])
-    @_describe_owner_route(
+    @describe(
+        "Keys",
+        needs="own bucket",
+        balancing="repeat",
         path=KEY_ID,
         headers=IDEMPOTENCY_HEADER,
         body=_NewRightJson,
@@ -415,7 +428,11 @@ class KeysApi:
         return await self._add_grant(request, bucket_entry.bucket_id, bucket_entry.name, key_id)
 
     @app.route("/v1/keys/<key_id>/rights", methods=["PUT"])
-    @describe_key_route(
+    @describe(
+        "Keys",
+        needs="admin",
+        balancing="once",
+        path=KEY_ID,
         headers=IDEMPOTENCY_HEADER,
         body=_NewRightJson,
         responses={200: _GivenRightJson},
@@ -452,7 +469,10 @@ class KeysApi:
         )
 
     @app.route("/v1/buckets/<bucket>/keys/<key_id>", methods=["DELETE"])
-    @_describe_owner_route(
+    @describe(
+        "Keys",
+        needs="own bucket",
+        balancing="repeat",
         path=KEY_ID,
         query=_GRANT_FILTERS,
         headers=IDEMPOTENCY_HEADER,
@@ -467,7 +487,11 @@ class KeysApi:
         return await self._remove_grants(request, bucket_entry.bucket_id, key_id)
 
     @app.route("/v1/keys/<key_id>/rights", methods=["DELETE"])
-    @describe_key_route(
+    @describe(
+        "Keys",
+        needs="admin",
+        balancing="once",
+        path=KEY_ID,
         query=_GRANT_FILTERS,
         headers=IDEMPOTENCY_HEADER,
         responses={204: ResponseSpec(None, "The grants were removed.")},

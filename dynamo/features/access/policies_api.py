@@ -14,7 +14,7 @@ from dynamo.errors import AccessDenied, BadRequest, NoSuchBucket, NoSuchFile, Un
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.imported_keys import ImportResult, disable_key, import_key
 from dynamo.features.access.keys import AccessKeyManager, KeyExists, NewKey, NoSuchKey
-from dynamo.features.access.keys_api import describe_key_route, read_expiry_ms
+from dynamo.features.access.keys_api import KEY_ID, read_expiry_ms
 from dynamo.features.access.permissions import access_of, object_permissions
 from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX
 from dynamo.features.access.rules.condition_values import find_values
@@ -27,7 +27,7 @@ from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS, VE
 from dynamo.http.browser_guard import require_json
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import READ_ONLY, ResponseSpec
+from dynamo.http.route_description import READ_ONLY, ResponseSpec, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_version_id
@@ -108,7 +108,11 @@ class PoliciesApi:
     app = ApiRoutes()
 
     @app.route("/v1/keys/<key_id>/policy", methods=["PUT"])
-    @describe_key_route(
+    @describe(
+        "Keys",
+        needs="admin",
+        balancing="once",
+        path=KEY_ID,
         body=_PolicyDocumentJson,
         responses={204: _APPLIED_RESPONSE},
         errors=(NoSuchKey, UnsupportedFeature, PolicyError),
@@ -129,7 +133,14 @@ class PoliciesApi:
         return HttpResponse(204, [])
 
     @app.route("/v1/keys/<key_id>/policy", methods=["DELETE"])
-    @describe_key_route(responses={204: _APPLIED_RESPONSE}, errors=(NoSuchKey,))
+    @describe(
+        "Keys",
+        needs="admin",
+        balancing="once",
+        path=KEY_ID,
+        responses={204: _APPLIED_RESPONSE},
+        errors=(NoSuchKey,),
+    )
     async def remove_key_policy(self, request: Request, key_id: str) -> HttpResponse:
         """Remove the identity policy of an access key. Its grants stay."""
         read_query(request, NO_PARAMETERS)
@@ -139,7 +150,11 @@ class PoliciesApi:
         return HttpResponse(204, [])
 
     @app.route("/v1/keys/<key_id>/import", methods=["PUT"])
-    @describe_key_route(
+    @describe(
+        "Keys",
+        needs="admin",
+        balancing="once",
+        path=KEY_ID,
         body=_KeyImportJson,
         responses={200: ImportResult},
         errors=(KeyExists, UnsupportedFeature, PolicyError),
@@ -160,7 +175,11 @@ class PoliciesApi:
         )
 
     @app.route("/v1/keys/<key_id>/disable", methods=["POST"])
-    @describe_key_route(
+    @describe(
+        "Keys",
+        needs="admin",
+        balancing="once",
+        path=KEY_ID,
         body=_KeyDisablingJson,
         responses={204: _APPLIED_RESPONSE},
         errors=(KeyExists, NoSuchKey, UnsupportedFeature),
@@ -174,7 +193,11 @@ class PoliciesApi:
         return HttpResponse(204, [])
 
     @app.route("/v1/keys/<key_id>/check", methods=["POST"])
-    @describe_key_route(
+    @describe(
+        "Keys",
+        needs="admin",
+        balancing="once",
+        path=KEY_ID,
         body=_AccessCheckJson,
         responses={200: _CheckResultJson},
         errors=(NoSuchKey, NoSuchBucket, PolicyError),

@@ -57,7 +57,14 @@ class StoredKeyUses(msgspec.Struct, frozen=True, array_like=True):
 STORED_KEY_USES = Codec(StoredKeyUses)
 
 
-class KeyUseRecorder:
+class KeyUseListener:
+    """Is told of each key that a client has proven to hold. This base class keeps no record."""
+
+    def record_use(self, key_id: str | None, now: float) -> None:
+        """Record that a key was authenticated at Unix time `now`. None stands for the admin."""
+
+
+class KeyUseRecorder(KeyUseListener):
     """Records nothing unless `requires_keys`, because an open node checks no credentials."""
 
     def __init__(self, kernel: Kernel, *, requires_keys: bool) -> None:
@@ -77,7 +84,6 @@ class KeyUseRecorder:
             kernel.shutdown_hooks.append(self._close)
 
     def record_use(self, key_id: str | None, now: float) -> None:
-        """Record that a key was authenticated at Unix time `now`. None stands for the admin."""
         hour = int(now // 3600)
         if key_id is None or self._record.hours.get(key_id) == hour or not self._requires_keys:
             return

@@ -333,10 +333,8 @@ class Node:
         self.random = 0
         sealing = SealingKeyring(self.buckets, (), self._random_bytes)
         self.keys = AccessKeyManager(self.buckets, sealing, self._random_bytes)
-        tokens = "the admin's token", "the metrics's token"
-        usage: Any = SimpleNamespace(record_use=lambda key_id, now: None)
         self.gate = AccessGate(
-            Credentials(self.keys, self.clock.seconds, *tokens, usage=usage),
+            Credentials(self.keys, self.clock.seconds, "the admin's token", "the metrics's token"),
             self.table,
             Alone(),  # type: ignore[arg-type]
             key_share=0.5,
