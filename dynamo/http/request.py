@@ -105,8 +105,10 @@ class Identity:
     is_limited = False
     """True if the client is subject to permission checks."""
 
-    is_provisional = False
-    """True if the handler must call `confirm` immediately before a write."""
+    @property
+    def is_provisional(self) -> bool:
+        """True if the handler must call `confirm` immediately before a write."""
+        return False
 
     def confirm(self) -> None:
         """Recheck authorization, and raise `AccessDenied` if the client no longer has it.

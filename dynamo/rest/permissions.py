@@ -27,7 +27,7 @@ class ClientPermissions(Identity):
     """Permission checks that allow everything.
 
     Access control sets `request.access` to a subclass whose `require…` methods raise `AccessDenied`
-    (`dynamo.features.access.limited_access.EnforcedRequestAccess`).
+    (`dynamo.features.access.enforced_access.EnforcedRequestAccess`).
     """
 
     subject = ""

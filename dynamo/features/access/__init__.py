@@ -8,7 +8,12 @@ and grants are stored in the kernel's replicated bucket table.
     gate              checks the permission that a route declares
     private_responses marks responses for caches and browsers
     permissions       the permission checks available to handlers
-    limited_access    describes each check as an operation, and enforces the decision
+    enforced_access   describes each of those checks as an operation
+    authorizer        decides an operation, if need be with the file's ACL and tags
+    enforcer          raises refusals, and repeats the checks before a write
+    guest_writes      keeps a guest from replacing the files of other users
+    refusals          says what was refused, and what would allow it
+    presigning        signs a URL with a client's secret
     request_values    parses a request's connection, signature and arguments
     policy_problems   the policies that `dynamo doctor` reports
     key_limits        per-key limits on connections and memory

@@ -9,16 +9,14 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import AccessDenied, DynamoError, NoSuchBucket
+from dynamo.features.access.authorizer import AuthorizationSources
 from dynamo.features.access.credentials import NOBODY, Credentials, Principal, SessionEnded
+from dynamo.features.access.enforced_access import EnforcedRequestAccess
 from dynamo.features.access.key_limits import enforce_key_limits
-from dynamo.features.access.limited_access import (
-    REST_ACTIONS,
-    AuthorizationSources,
-    EnforcedRequestAccess,
-    denial_error,
-)
 from dynamo.features.access.private_responses import mark_private
+from dynamo.features.access.refusals import denial_error
 from dynamo.features.access.request_values import read_rest_arguments
+from dynamo.features.access.rules.action_names import ACTION_CLASSES
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.features.access.rules.signature_v4 import ClientSignature
 from dynamo.http.request import Request
@@ -146,7 +144,7 @@ class AccessGate:
             access.require_usable_key()
         if request.description.needs_signed_body and isinstance(client.signature, ClientSignature):
             client.signature.require_body_of_signer()
-        if permission in REST_ACTIONS or permission in ACTIONS:
+        if permission in ACTION_CLASSES or permission in ACTIONS:
             return _authorize_route_action(access, request, arguments)
         if permission == "own bucket":
             access.require("ManageGrants", bucket := decode_bucket(arguments["bucket"]))

@@ -51,7 +51,7 @@ def arguments_from_attributes(notes: Mapping[str, str]) -> Arguments:
 class RequestAccess(ClientPermissions):
     """Permission checks that allow everything, for `access: open`.
 
-    `dynamo.features.access.limited_access.EnforcedRequestAccess` overrides them to enforce
+    `dynamo.features.access.enforced_access.EnforcedRequestAccess` overrides them to enforce
     permissions.
     """
 

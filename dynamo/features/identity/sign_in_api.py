@@ -17,8 +17,8 @@ import msgspec
 from msgspec import Meta
 
 from dynamo.errors import AccessDenied, UnsupportedFeature
+from dynamo.features.access.enforced_access import EnforcedRequestAccess
 from dynamo.features.access.gate import AccessGate
-from dynamo.features.access.limited_access import EnforcedRequestAccess
 from dynamo.features.access.permissions import access_of
 from dynamo.features.identity.issuer_client import IssuerFailed
 from dynamo.features.identity.issuers_api import ISSUER_NAME

@@ -10,8 +10,8 @@ import attrs
 from dynamo.bounds import BoundedMap
 from dynamo.errors import AccessDenied, BadRequest, DynamoError, UnsupportedFeature
 from dynamo.features.access.credentials import NOBODY, Principal
+from dynamo.features.access.enforced_access import EnforcedRequestAccess
 from dynamo.features.access.gate import AccessGate
-from dynamo.features.access.limited_access import EnforcedRequestAccess
 from dynamo.features.access.permissions import access_of
 from dynamo.features.identity.rules.sts_requests import (
     SessionRequest,

@@ -12,7 +12,7 @@ import pytest
 
 from dynamo.errors import AccessDenied
 from dynamo.features.access.gate import AccessGate
-from dynamo.features.access.limited_access import REST_ACTIONS
+from dynamo.features.access.rules.action_names import ACTION_CLASSES
 from dynamo.features.access.rules.decision import KNOWN_ACTIONS
 from dynamo.features.access.rules.minio_rules import FORCE_DELETE
 from dynamo.features.access.rules.s3_actions import ACTIONS, UNSUPPORTED_ACTIONS
@@ -25,9 +25,9 @@ from tests.support.sources import MODULES, definitions, name_of, tree_of
 
 ROUTE_REQUIREMENTS = {
     *("admin", "metrics", "any key", "signer", "identity", "handler", "greeting", "nothing"),
-    *("see bucket", "make bucket", "own bucket", *REST_ACTIONS, *ACTIONS),
+    *("see bucket", "make bucket", "own bucket", *ACTION_CLASSES, *ACTIONS),
 }
-VALID_NAMES = {*KNOWN_ACTIONS, *REST_ACTIONS, *UNSUPPORTED_ACTIONS, FORCE_DELETE, ""}
+VALID_NAMES = {*KNOWN_ACTIONS, *ACTION_CLASSES, *UNSUPPORTED_ACTIONS, FORCE_DELETE, ""}
 """The empty name stands for the action of the current S3 request."""
 
 SOURCES = [path for path in MODULES if re.match("dynamo/(features|rest)/", name_of(path))]

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from dynamo.errors import AccessDenied
-from dynamo.features.access.limited_access import EnforcedRequestAccess
+from dynamo.features.access.enforced_access import EnforcedRequestAccess
 from dynamo.features.bucket_settings import api
 from tests.features.access.policies import allow, deny, document
 from tests.support.s3_commands import CommandedS3Cluster

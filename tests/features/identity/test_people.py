@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 from dynamo.cli.root import root
-from dynamo.features.access.limited_access import EnforcedRequestAccess
+from dynamo.features.access.enforced_access import EnforcedRequestAccess
 from dynamo.features.audit.rules import AuditEntry, AuditQuery
 from dynamo.features.identity import logouts
 from dynamo.features.identity.sessions import VerifiedLogin

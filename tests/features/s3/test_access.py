@@ -15,7 +15,7 @@ import pytest
 from twisted.internet.protocol import ClientFactory
 from twisted.internet.testing import AccumulatingProtocol
 
-from dynamo.features.access.limited_access import AuthorizationSources
+from dynamo.features.access.authorizer import AuthorizationSources
 from dynamo.features.access.rules.signature_v2 import sign_v2
 from dynamo.http.request import Request
 from tests.support.cluster import API_PORT, S3_PORT

@@ -14,6 +14,7 @@
 - `people`: the person behind a session, and the condition keys for their claims
 - `token_groups`: what a statement means if a token lists only some of a person's groups
 - `claim_review`: finds claim keys that do not fit the issuers and trust rules
+- `action_names`: the names that routes and refusals use for actions
 - `session_limits`: what temporary credentials may not do
 - `s3_actions`, `policy_conditions`, `patterns`: the elements of a policy
 - `condition_keys`, `condition_values`: the condition keys, and their values for an operation

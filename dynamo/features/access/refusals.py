@@ -1,0 +1,78 @@
+"""The errors for refused operations, which say what was refused and what would allow it."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from dynamo.errors import AccessDenied
+from dynamo.features.access.authorizer import Authorizer
+from dynamo.features.access.credentials import NOBODY, Principal
+from dynamo.features.access.rules.action_names import class_of, describe_action
+from dynamo.features.access.rules.decision import expires_beyond_session
+from dynamo.features.access.rules.operation import AccessOperation
+from dynamo.features.access.rules.session_limits import outlasts_session
+from dynamo.text.phrases import format_names
+
+AN_ACCESS_KEY = "an access key"
+
+
+def denial_error(client: Principal, activity: str, credential: str = AN_ACCESS_KEY) -> AccessDenied:
+    """Return the error that names a refused operation and the credential that it requires."""
+    if client is NOBODY:
+        return AccessDenied("no_credentials", f"You need {credential} to {activity}.")
+    name = f"access key {client.key_id!r}" if client.key_id else f"{client.kind} token"
+    if client.session is not None:
+        name = f"temporary credentials of the {name}"
+    hint = "" if credential is AN_ACCESS_KEY else f" That needs {credential}."
+    person = client.session and client.session.person
+    if person and (unknown_claims := person.list_unknown_claims()):
+        claim_names = format_names(unknown_claims)
+        hint += f" These claims are too large, unverified or not fetched: {claim_names}."
+    return AccessDenied("access_denied", f"The {name} may not {activity}.{hint}")
+
+
+def temporary_credentials_error(client: Principal, activity: str) -> AccessDenied:
+    """Return the error for an activity that no session may perform."""
+    requirement = "a permanent access key" if client.key_id else "the admin token itself"
+    return denial_error(client, activity, requirement)
+
+
+def explain_session_limit(client: Principal, operation: AccessOperation) -> AccessDenied | None:
+    """Return the error for a refused operation whose effect would outlast its session, or None."""
+    if client.session is not None and outlasts_session(operation):
+        activity = "change who has access, or where files and events are sent"
+        return temporary_credentials_error(client, activity)
+    if expires_beyond_session(operation):
+        actions = "s3:DeleteObject and s3:DeleteObjectVersion on all files, in the session policy"
+        return denial_error(client, "change lifecycle rules", actions)
+    return None
+
+
+def explain_refusal(authorizer: Authorizer, operation: AccessOperation) -> AccessDenied:
+    """Return the error for an operation that `authorizer` has refused."""
+    client = authorizer.client
+    activity = _describe_operation(authorizer, operation)
+    if class_of(operation.action) == "configure" and _lacks_only_grant(authorizer, operation):
+        command = f"dynamo key allow {client.key_id} --owner {operation.bucket.name}"
+        return denial_error(client, activity, f"the owner's permission (`{command}`)")
+    return denial_error(client, activity)
+
+
+def _describe_operation(authorizer: Authorizer, operation: AccessOperation) -> str:
+    """Return the refused activity. For a prefix, say if only its final slash is missing."""
+    if class_of(operation.action) != "list" or not operation.key:
+        return describe_action(operation.action)
+    if operation.action == "ListBucketVersions" and not operation.arguments.prefix:
+        return "list the versions of this file"
+    path = f"{operation.bucket.name}/{operation.key}"
+    folder = f"{operation.key}/"
+    arguments = replace(operation.arguments, prefix=folder)
+    if authorizer.is_allowed(replace(operation, key=folder, arguments=arguments)):
+        return f"list {path!r}, only the folder {path + '/'!r}"
+    return f"list {path!r}"
+
+
+def _lacks_only_grant(authorizer: Authorizer, operation: AccessOperation) -> bool:
+    """Return True if a permanent key is refused although no policy denies the operation."""
+    is_key = operation.key_id in authorizer.table.keys and operation.session is None
+    return is_key and not authorizer.is_explicitly_denied(operation)
