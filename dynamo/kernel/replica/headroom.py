@@ -1,8 +1,9 @@
 """Pauses the transfer of existing files to this node before it takes the space for uploads.
 
 A file that this node has yet to receive, after a ring change, a disk loss or a higher replication
-factor, is only accepted if it leaves the headroom free. Client writes, hints, tombstones and the
-repair of replicas that the node already has may use the headroom.
+factor, is only accepted if it leaves the headroom free. So is any background copy of a file that
+the node does not own. Client writes, hints, tombstones and the repair of replicas that the node
+already has may use the headroom.
 """
 
 from __future__ import annotations
@@ -71,11 +72,11 @@ class HeadroomGuard:
         return is_receiving and is_recent and not self._has_room(record_id, demand)
 
     def is_transfer(self, op: Merge) -> bool:
-        """Return True if a request carries an existing file that this node has yet to receive."""
+        """Return True for a copy of a file that this node has yet to receive, or does not own."""
         if op.is_hint or not op.is_background:
             return False
         record_id = (op.bucket_id, op.key)
-        return self._dependencies.is_missing_data(*record_id) or self._is_future_owner(record_id)
+        return self._dependencies.is_missing_data(*record_id) or not self._is_owner(record_id)
 
     def claim(
         self, record_id: RecordId, record: Record, missing: MissingChunks | None = None
@@ -107,12 +108,10 @@ class HeadroomGuard:
                 self._claimed.size - size, self._claimed.chunk_count - chunk_count
             )
 
-    def _is_future_owner(self, record_id: RecordId) -> bool:
+    def _is_owner(self, record_id: RecordId) -> bool:
         view = self._dependencies.view
-        if view.layout.stage != "coming":
-            return False
         copies = self._records.merkle_index.copies_of(record_id[0])
-        return view.name not in view.ring.owners(view.ring.partition(*record_id), copies)
+        return view.name in view.ring.owners(view.ring.partition(*record_id), copies)
 
     def _expire_claims(self) -> None:
         cutoff = self._clock.seconds() - CLAIM_S

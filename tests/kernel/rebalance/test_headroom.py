@@ -160,3 +160,16 @@ def test_strict_reads_leave_the_headroom_of_future_owners_alone():
     assert [len(drive.chunks_written) for drive in drives] == chunk_counts
     cluster.assert_paused()
     cluster.take("delete")
+
+
+def test_lowering_n_during_its_transfer_leaves_the_headroom_alone():
+    cluster = TightFleet(share=0.75, n=2)
+    drives = [cluster.world.hosts[name].drive for name in HOSTS]
+    cluster.say("bucket set b --n 4", 0)
+    cluster.run(2)
+    cluster.say("bucket set b --n 2 --yes", 0)
+    for _ in range(40):
+        cluster.run(0.25)
+        assert all(drive.bytes_used < 0.95 * drive.bytes_max for drive in drives)
+    cluster.say("wait --timeout 300", 0)
+    cluster.assert_readable(PATHS)
