@@ -32,8 +32,9 @@ def delete_files(
     """Delete a batch of files, and return their outcomes.
 
     Each file that the bulk request does not delete gets a request of its own, with the usual
-    retries. That covers nodes before release 0.12.0, and proxies that refuse the request. These
-    single deletes stop at their first failure, so a file that was never tried has no outcome.
+    retries, unless the client lacks the permission. That covers nodes before release 0.12.0, and
+    proxies that refuse the request. These single deletes stop at their first failure, so a file
+    that was never tried has no outcome.
 
     All requests share an idempotency key, so none deletes a write that followed another.
     """
@@ -41,7 +42,7 @@ def delete_files(
     try:
         outcomes = _delete_together(client, bucket, keys, headers)
     except Failure as failure:
-        if failure.ends_all:
+        if failure.ends_all or failure.is_refusal:
             return dict.fromkeys(keys, failure)
         outcomes = dict.fromkeys(keys if failure.is_outcome_unknown else (), failure)
 
@@ -56,7 +57,8 @@ def delete_files(
         outcomes[key] = None
         return True
 
-    if remaining_keys := [key for key in keys if key not in outcomes or outcomes[key]]:
+    final_keys = {key for key, failure in outcomes.items() if failure is None or failure.is_refusal}
+    if remaining_keys := [key for key in keys if key not in final_keys]:
         with suppress(Failure):
             run(remaining_keys, delete_alone)
     return outcomes

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from contextlib import closing
 from pathlib import Path
@@ -50,10 +51,44 @@ def test_cp_leaves_out_a_file_with_the_name_of_an_excluded_source_folder(box):
     assert outcomes(box, "cp -r box/in/sub box/in/a box/out/ --exclude sub/") == {"a": "copied"}
 
 
-@pytest.mark.parametrize("line", ["cp ./in box/out", "mv box/in box/out", "rm -y box/in"])
+@pytest.mark.parametrize("line", ["mv box/in box/out", "rm -y box/in"])
 def test_foreign_syntax_changes_nothing(box, line):
     assert "Patterns have only" in run(box, rf"{line} -r --exclude '\*.tmp'", 2).stderr
     assert {seen.method for seen in box.seen} <= {"GET"}
+
+
+@pytest.mark.parametrize("pattern", [r"\*.tmp", "!old/", "{*}", "{a,b}" * 40])
+def test_cp_warns_of_foreign_syntax_and_then_copies(box, pattern):
+    warning, summary = run(box, f"cp -r ./in box/out --exclude '{pattern}'").stderr.splitlines()
+    assert warning.startswith(f"Warning: --exclude '{pattern}' matches no file. ")
+    assert summary.startswith(f"Copied: {len(FILES)} files")
+
+
+@pytest.mark.parametrize("line", ["mv -r box/in/sub box/out", "rm -ry box/in/sub"])
+@pytest.mark.parametrize("has_file_of_that_name", [False, True])
+def test_the_only_source_stays_if_a_pattern_names_it(box, line, has_file_of_that_name):
+    if has_file_of_that_name:
+        put(box, "in/sub", b"page")
+    files = box.files("box")
+    assert "but names that folder" in run(box, f"{line} --exclude sub", 2).stderr
+    assert box.files("box") == files
+
+
+def test_rm_asks_about_and_counts_a_file_with_the_name_of_the_folder(box):
+    put(box, "in", b"page")
+    question = f"Delete the file box/in and {len(FILES)} files in box/in/?"
+    assert question in run(box, "rm -r box/in", 2).stderr
+    assert "the file" not in run(box, "rm -r box/in/", 2).stderr
+    assert run(box, "rm -ry box/in").stderr == f"Deleted: {len(FILES) + 1} files.\n"
+
+
+def test_rm_does_not_repeat_a_refused_batch_file_by_file(box):
+    box.prepare(f"DELETE {LISTING}", DENIED)
+    lines = map(json.loads, run(box, "rm -ry box/in --json", 4).stdout.splitlines())
+    assert {line["key"]: line["code"] for line in lines} == {
+        f"in/{name}": "access_denied" for name in FILES
+    }
+    assert len(box.requests("DELETE")) == 1
 
 
 @pytest.mark.parametrize("line", ["mv box/in box/out", "rm -y box/in"])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from collections import Counter
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -14,6 +15,7 @@ import pytest
 from dynamo.cli.copying.exclusions import Exclusions
 from dynamo.client.failure import Failure
 from dynamo.client.paths import StoredPath
+from tests.support.processes import ROOT
 from tests.support.releases import BY_NAME, run_python
 
 
@@ -74,20 +76,94 @@ def test_the_wildcards_of_a_name_match_nothing_above_folders(source, pattern):
     assert not is_excluded(Exclusions([pattern], 2), source, "journal")
 
 
+def read_examples():
+    """Return the rows of the manual's table: pattern, sources, excluded files and included ones."""
+    page = (ROOT / "docs/reference/cli.md").read_text()
+    table = page[page.index("| Rule | `--exclude` |") :].partition("\n\n")[0]
+    rows = [line.split(" | ")[1:] for line in table.splitlines()[2:]]
+    return [[re.findall("`(.+?)`", cell) for cell in row] for row in rows]
+
+
+@pytest.mark.parametrize(("patterns", "sources", "excluded", "included"), read_examples())
+def test_the_examples_of_the_manual(patterns, sources, excluded, included):
+    def is_left_out(pattern, file):
+        (source,) = (s for s in sources if file == s or (s[-1] == "/" and file.startswith(s)))
+        path = source if source.startswith(("/", "./")) else source.split("/", 1)
+        name = file.removeprefix(source) or None
+        return is_excluded(Exclusions(shlex.split(pattern), len(sources)), path, name)
+
+    assert patterns
+    assert excluded or included
+    for pattern in patterns:
+        assert [file for file in excluded + included if is_left_out(pattern, file)] == excluded
+
+
 @pytest.mark.parametrize(
-    "pattern", [r"\*.tmp", "[[:digit:]]*", "{{.*}}", "{1..3}", "@(a|b)", "!keep", "- *.o", "^a"]
+    ("pattern", "advice"),
+    [
+        *(
+            (pattern, "Patterns have only")
+            for pattern in (
+                *(r"\*.tmp", r"\[a\]", "[[:digit:]]*", "{{.*}}", "{1..3}", "{*}", "@(a|b)"),
+                *("[a]|[b]", "!keep", "- *.o", "^a"),
+            )
+        ),
+        ("{a,b}" * 40, "too many alternatives"),
+    ],
 )
-def test_foreign_syntax_is_refused_unless_a_file_has_that_name(pattern):
+def test_foreign_syntax_stops_only_a_delete_unless_a_file_has_that_name(pattern, advice):
     exclusions = Exclusions([pattern], 1)
-    with pytest.raises(Failure, match="Patterns have only"):
-        exclusions.check_patterns((), warns=False)
+    (warning,) = exclusions.check_for_copy(())
+    assert advice in warning
+    with pytest.raises(Failure, match=advice):
+        exclusions.check_for_delete(())
     assert exclusions.covers("./in", pattern)
-    exclusions.check_patterns((), warns=False)
+    assert exclusions.check_for_copy(()) == exclusions.check_for_delete(()) == []
 
 
-def test_the_alternatives_of_a_pattern_are_limited():
-    with pytest.raises(Failure, match="too many"):
-        Exclusions(["{a,b}" * 40], 1)
+@pytest.mark.parametrize(
+    "pattern", ['*[<>:"|?]*', "*[|]*", "[{]*", r"*[\]*", "[]|]", "[!]{]", "[^|]", "*[@+!(]", "[!(]"]
+)
+def test_nothing_inside_brackets_is_foreign(pattern):
+    exclusions = Exclusions([pattern], 1)
+    assert exclusions.check_for_copy(()) == []
+    assert exclusions.check_for_delete(()) == [f"--exclude {shlex.quote(pattern)} matches no file."]
+
+
+def test_a_check_lists_only_until_each_pattern_has_matched():
+    exclusions = Exclusions(["b", "c"], 1)
+    names = iter("abcde")
+    files = (name for name in names if not exclusions.covers("./in", name))
+    assert exclusions.check_for_copy(files) == []
+    assert exclusions.check_for_delete(files) == []
+    assert list(names) == ["e"]
+
+
+def check_only_source(pattern, *names):
+    exclusions = Exclusions([pattern], 1)
+    source = StoredPath("docs", "proj/keep/")
+    return exclusions.check_for_delete(n for n in names if not exclusions.covers(source, n))
+
+
+@pytest.mark.parametrize(
+    "pattern",
+    [
+        *("keep", "keep/", "keep/*", "keep/**", "k*", "/keep", "**/keep/**", "*/keep/*"),
+        *("{keep,x}/", "docs/proj/keep", "s3://docs/proj/keep", "proj/", "proj/*.pdf"),
+    ],
+)
+def test_a_delete_is_refused_if_a_pattern_names_only_its_source(pattern):
+    with pytest.raises(Failure, match="nothing inside docs/proj/keep/, but names that folder"):
+        check_only_source(pattern, "a.pdf", "b")
+
+
+@pytest.mark.parametrize("pattern", ["typo", "*.log", "*/", "*/*", "*/*.pdf", "keep/*.log"])
+def test_another_unused_pattern_only_causes_a_warning(pattern):
+    assert len(check_only_source(pattern, "a.pdf", "b")) == 1
+
+
+def test_a_pattern_that_matches_inside_the_only_source_may_also_name_it():
+    assert check_only_source("keep/", "a", "keep/b", "z") == []
 
 
 _OLD_MATCHER = """

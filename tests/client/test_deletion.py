@@ -51,6 +51,14 @@ def test_single_deletes_stop_at_the_first_failure(store, client):
     }
 
 
+def test_a_file_that_is_refused_in_a_list_is_not_tried_again(store, client):
+    failed = [{"key": "a", "error": DENIED.body}]
+    store.prepare(f"DELETE {OBJECTS}", Reply(200, {"deleted": ["b"], "failed": failed}))
+    outcomes = delete_files(client, "photos", ["a", "b"])
+    assert (outcomes["a"].code, outcomes["b"]) == ("access_denied", None)
+    assert len(store.requests("DELETE")) == 1
+
+
 def test_a_file_that_fails_in_a_list_is_tried_again(store, client):
     busy = problem(503, "quorum_not_met", "No.").body
     failed = [{"key": key, "error": busy} for key in KEYS]

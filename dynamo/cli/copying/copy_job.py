@@ -38,7 +38,8 @@ class CopyJob(Job):
         plan = self._plan
         options = self._options
         self._uploader = uploader
-        plan.sources.exclusions.check_patterns(plan.items, warns=False)
+        for warning in plan.sources.exclusions.check_for_copy(plan.items):
+            warn(warning)
         self._check_forgotten_slash()
         self._confirm_sibling_overwrite()
         with ExitStack() as scope:

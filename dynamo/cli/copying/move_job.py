@@ -38,7 +38,8 @@ class MoveJob(Job):
         for size in (item.size or 0 for item in self._plan.items):
             total_bytes += size
             large_bytes += size if size > _UNCODED_BYTES_MAX else 0
-        self._plan.sources.exclusions.check_patterns((), warns=True)
+        for warning in self._plan.sources.exclusions.check_for_delete(()):
+            warn(warning)
         if large_bytes:
             self._warn_of_replicas(large_bytes)
         self._confirm_folder_clash()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from copy import copy
 from functools import partial
 from itertools import chain, islice
 from threading import Lock
@@ -57,7 +58,8 @@ class Removal:
                 self._folders[path] = Spool(sources.list_files(path))
             else:
                 self._files[path] = file
-        sources.exclusions.check_patterns(chain(*self._folders.values()), warns=True)
+        for warning in sources.exclusions.check_for_delete(chain(*self._folders.values())):
+            warn(warning)
         for missing_path, failure in sources.missing.items():
             self._report.add_missing((missing_path,), failure)
 
@@ -99,7 +101,10 @@ class Removal:
                 bar.show(str(folder), total=self._totals.get(folder))
                 remove = partial(self._remove_batch, window, bar, folder.bucket)
                 run_in_threads(_cut(keys, size), lambda: remove, count)  # noqa: B023
-            click.echo(f"Deleted: {format_count(bar.done, 'file')}.", err=True)
+        if self._folders:
+            click.echo(
+                f"Deleted: {format_count(self._report.counts['deleted'], 'file')}.", err=True
+            )
 
     def _confirm(self, folder: StoredPath, mirror_note: str) -> None:
         counts = Counter(file.has_siblings for _, file in self._folders[folder])
@@ -107,6 +112,9 @@ class Removal:
         description = f"{format_count(counts.total(), 'file')} in {folder}{mirror_note}"
         if counts[True]:
             description += f", including {format_count(counts[True], 'file')} with siblings"
+        file_of_same_name = StoredPath(folder.bucket, folder.key.removesuffix("/"))
+        if file_of_same_name in self._files:
+            description = f"the file {file_of_same_name} and {description}"
         confirm(f"Delete {description}?", self._options.yes, is_warning=True)
 
     def _list_keys(self, folder: StoredPath) -> Iterator[str]:
@@ -135,11 +143,14 @@ class Removal:
     def _remove_batch(
         self, window: FileWindow, bar: ProgressBar, bucket: str, keys: list[str]
     ) -> None:
+        reported_keys = set()
+
         def run_singly(remaining_keys: Sequence[str], delete: Callable[[str], bool]) -> None:
             def try_delete(key: str) -> bool:
                 try:
                     return delete(key)
                 except Failure as failure:
+                    reported_keys.add(key)
                     self._report.add_failure((StoredPath(bucket, key),), failure)
                     return False
 
@@ -153,8 +164,11 @@ class Removal:
         with self._lock:
             bar.show(done=bar.done + len(deleted_keys))
         for key, failure in outcomes.items():
-            if failure and failure.ends_all and not self._report.fatal_failure:
-                self._report.add_failure((StoredPath(bucket, key),), failure)
+            if failure is None or key in reported_keys or self._report.fatal_failure:
+                continue
+            if failure.ends_all or failure.is_refusal:
+                # The files of a batch may share a failure, whose fields the report takes.
+                self._report.add_failure((StoredPath(bucket, key),), copy(failure))
         if self._report.fatal_failure:
             raise self._report.fatal_failure
 
