@@ -38,9 +38,19 @@ def is_sibling_id(version: str) -> bool:
 
 
 def delete_version(
-    client: NodeClient, file: StoredPath, version: str, *, bypass_governance: bool
+    client: NodeClient,
+    file: StoredPath,
+    version: str,
+    *,
+    bypass_governance: bool,
+    only_if_old: bool = False,
 ) -> None:
-    bypass = "true" if bypass_governance else None
-    url = file.route_url("versions", version=version, bypass_governance=bypass)
+    """A node before release 0.13.0 refuses `only_if_old` with the code `bad_parameter`."""
+    url = file.route_url(
+        "versions",
+        version=version,
+        bypass_governance="true" if bypass_governance else None,
+        only_if_old="true" if only_if_old else None,
+    )
     with explain_old_node("delete a version"):
         client.request("DELETE", url)

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
+from dynamo.cli.removal import old_versions
 from dynamo.client import Client
 from tests.cli.test_cp import NO_ROUTE
 from tests.client.test_library import write_siblings
@@ -194,6 +195,69 @@ def test_rm_spares_an_old_version_whose_id_a_write_could_take(store: ScriptedNod
     dynamo(store, "bucket set docs --versioning on")
     dynamo(store, "rm -r --old-versions docs --yes")
     assert (count_old_versions(store), store.files("docs")) == (0, {"f": b"paused"})
+
+
+@pytest.fixture(params=["new node", "node of 0.12.0"])
+def any_store(request, store: ScriptedNode, monkeypatch) -> ScriptedNode:
+    answer = store.answer
+
+    def answer_as_old_node(seen):
+        is_unknown = "only_if_old" in seen.query
+        return problem(400, "bad_parameter", "No such parameter.") if is_unknown else answer(seen)
+
+    if request.param != "new node":
+        monkeypatch.setattr(store, "answer", answer_as_old_node)
+    return store
+
+
+@pytest.mark.parametrize("newest", ["marker", "version"])
+def test_rm_keeps_a_version_that_has_become_current(any_store, monkeypatch, newest) -> None:
+    store = any_store
+    make_versioned_bucket(store)
+    for data in (b"1", b"2"):
+        dynamo(store, "cp - docs/f", data=data)
+    dynamo(store, "rm docs/f" if newest == "marker" else "cp - docs/f")
+    client = Client(store.url)
+    newest_id = next(client.list_versions("docs")).version
+    monkeypatch.setattr(
+        old_versions, "confirm", lambda *_, **__: client.delete_version("docs", "f", newest_id)
+    )
+    result = dynamo(store, "rm -r --old-versions docs --json --jobs 1")
+    outcomes = [json.loads(line)["outcome"] for line in result.stdout.splitlines()]
+    assert outcomes == ["kept", "deleted"]
+    assert "Kept: 1 version" in result.stderr
+    assert (store.files("docs"), count_old_versions(store)) == ({"f": b"2"}, 0)
+
+
+def test_rm_keeps_a_write_that_has_taken_the_id_null(any_store, monkeypatch) -> None:
+    store = any_store
+    dynamo(store, "bucket make docs --s3")
+    dynamo(store, "cp - docs/f", data=b"1")
+    dynamo(store, "bucket set docs --versioning on")
+    dynamo(store, "cp - docs/f", data=b"2")
+
+    def pause_and_write(*_, **__):
+        client = Client(store.url)
+        client.request("PUT", "/v1/buckets/docs/settings", b'{"versioning": "paused"}')
+        client.put("docs", "f", b"3")
+
+    monkeypatch.setattr(old_versions, "confirm", pause_and_write)
+    assert "Kept: 1 version" in dynamo(store, "rm -r --old-versions docs").stderr
+    assert store.files("docs") == {"f": b"3"}
+
+
+def test_a_dry_run_does_not_count_locked_old_versions(store: ScriptedNode) -> None:
+    make_versioned_bucket(store)
+    Client(store.url).request("PUT", "/v1/buckets/docs/settings", b'{"locks": true}')
+    ids = [json.loads(dynamo(store, "cp - docs/f --json", data=b"x").stdout)["id"] for _ in "123"]
+    hold = f"/v1/buckets/docs/legal-hold/f?version={ids[0]}"
+    Client(store.url).request("PUT", hold, b'{"legal_hold": true}')
+    result = dynamo(store, "rm -r --old-versions docs --dry-run")
+    assert result.stdout == f"docs/f {ids[1]}\n"
+    assert result.stderr.splitlines() == [
+        "Would delete 1 old version (1 B). Nothing was changed.",
+        "Object lock protects 1 old version.",
+    ]
 
 
 def test_rm_goes_on_after_a_locked_old_version(store: ScriptedNode) -> None:

@@ -44,7 +44,8 @@ def command(
     if old_versions:
         if options.version is not None or options.patterns or len(places) > 1:
             raise click.UsageError("--old-versions takes one path, and no --version or --exclude.")
-        OldVersionRemoval(session, parse_path(places[0]), options).run(bypass_governance)
+        path = parse_path(places[0])
+        OldVersionRemoval(session, path, options, bypass_governance=bypass_governance).run()
     elif options.version is None:
         if bypass_governance:
             raise click.UsageError("--bypass-governance needs --version or --old-versions.")

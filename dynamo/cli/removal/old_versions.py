@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Iterator
+from functools import partial
+from itertools import chain, islice
 from threading import Lock
-from typing import Any
+from typing import Any, Literal
 
 import click
 
@@ -15,6 +17,13 @@ from dynamo.cli.copying.options import JobOptions
 from dynamo.cli.copying.spool import Spool
 from dynamo.cli.path_lookup import needs_recursive_error
 from dynamo.cli.removal.files import describe_affected_mirrors
+from dynamo.cli.removal.rules import (
+    Entry,
+    can_be_replaced,
+    is_locked,
+    is_still_old,
+    select_old_versions,
+)
 from dynamo.cli_support.path_arguments import not_found_error
 from dynamo.cli_support.session import Session, confirm, warn
 from dynamo.cli_support.terminal import ProgressBar
@@ -24,29 +33,40 @@ from dynamo.client.versions import delete_version, list_file_versions, list_vers
 from dynamo.text.bucket_kinds import format_bucket_set
 from dynamo.text.phrases import escape_control_chars, format_count, render_size
 
-Entry = dict[str, Any]
+Outcome = Literal["deleted", "kept", "locked"]
+
+NEWEST_VERSIONS = 10
+"""How many versions of a file are searched for a readable one, if the node cannot check that."""
+
+_REFUSALS: dict[str, Outcome] = {
+    "version_locked": "locked",
+    "precondition_failed": "kept",
+    "no_such_file": "deleted",  # Someone else has deleted all its versions.
+}
 
 
 class OldVersionRemoval:
     """The versions that one `dynamo rm --old-versions` deletes."""
 
-    def __init__(self, session: Session, path: StoredPath, options: JobOptions) -> None:
+    def __init__(
+        self, session: Session, path: StoredPath, options: JobOptions, *, bypass_governance: bool
+    ) -> None:
         if path.is_folder and not options.recursive:
             raise needs_recursive_error(path, "delete")
         self._session = session
         self._client = session.client()
         self._path = path
         self._options = options
+        self._bypass_governance = bypass_governance
         self._lock = Lock()
         self._counts = Counter[str]()
-        self._is_paused: bool | None = None
+        self._versioning = ""
+        """The bucket's state, which is read for the first version with the id null."""
 
-    def run(self, bypass_governance: bool) -> None:
-        """Versions that become old during the prompt stay."""
+    def run(self) -> None:
+        """Versions that become old during the prompt stay, and so do those that become current."""
         if self._options.dry_run:
-            for entry in self._list_old_versions():
-                self._record(entry, "deleted")
-            click.echo(f"Would delete {self._describe_total()}. Nothing was changed.", err=True)
+            self._print_versions()
             return
         entries = Spool(self._list_old_versions())
         if total := sum(1 for _ in entries):
@@ -56,15 +76,7 @@ class OldVersionRemoval:
             confirm(prompt, self._options.yes, is_warning=bool(mirror_note))
 
         def remove(entry: Entry) -> bool:
-            file = self._file_of(entry)
-            try:
-                delete_version(self._client, file, entry["id"], bypass_governance=bypass_governance)
-            except Failure as failure:
-                if failure.code != "version_locked":
-                    raise
-                self._record(entry, "locked")
-            else:
-                self._record(entry, "deleted")
+            self._record(entry, self._remove(entry))
             with self._lock:
                 bar.show(done=bar.done + 1)
             return True
@@ -73,18 +85,56 @@ class OldVersionRemoval:
             bar.show(str(self._path), total=total)
             FileWindow(self._client, self._options.jobs).run(entries, remove, size_of=lambda _: 0)
         click.echo(f"Deleted: {self._describe_total()}.", err=True)
-        if locked_count := self._counts["locked"]:
-            message = f"Object lock protects {format_count(locked_count, 'old version')}."
-            raise Failure(message, EXIT_DENIED, code="version_locked")
+        if kept_count := self._counts["kept"]:
+            amount = format_count(kept_count, "version")
+            click.echo(f"Kept: {amount} that may have become current meanwhile.", err=True)
+        if self._counts["locked"]:
+            raise Failure(self._describe_locked(), EXIT_DENIED, code="version_locked")
+
+    def _print_versions(self) -> None:
+        for entry in self._list_old_versions():
+            is_protected = is_locked(entry, bypass_governance=self._bypass_governance)
+            self._record(entry, "locked" if is_protected else "deleted")
+        click.echo(f"Would delete {self._describe_total()}. Nothing was changed.", err=True)
+        if self._counts["locked"]:
+            click.echo(self._describe_locked(), err=True)
+
+    def _remove(self, entry: Entry) -> Outcome:
+        try:
+            return self._remove_if_old(self._file_of(entry), entry["id"])
+        except Failure as failure:
+            if failure.code not in _REFUSALS:
+                raise
+            return _REFUSALS[failure.code]
+
+    def _remove_if_old(self, file: StoredPath, version_id: str) -> Outcome:
+        """Let the node check that a version is still old. Check it here if the node cannot."""
+        delete = partial(
+            delete_version,
+            self._client,
+            file,
+            version_id,
+            bypass_governance=self._bypass_governance,
+        )
+        try:
+            delete(only_if_old=True)
+        except Failure as failure:
+            if failure.code != "bad_parameter":
+                raise
+            page = self._read_newest_versions(file)
+            if not is_still_old(version_id, page["versions"], page["versioning"]):
+                return "kept"
+            delete()
+        return "deleted"
 
     def _list_old_versions(self) -> Iterator[Entry]:
-        is_found = not self._path.key
-        for entry in self._list_versions():
-            is_found = True
-            if not (entry["latest"] or self._may_be_replaced(entry)):
-                yield entry
-        if not is_found:
+        entries = self._list_versions()
+        first_entries = list(islice(entries, 1))
+        if self._path.key and not first_entries:
             raise not_found_error(self._path)
+        for entry in select_old_versions(chain(first_entries, entries)):
+            if not self._may_be_replaced(entry):
+                yield entry
 
     def _list_versions(self) -> Iterator[Entry]:
         if self._options.recursive:
@@ -97,31 +147,34 @@ class OldVersionRemoval:
                     raise
 
     def _may_be_replaced(self, entry: Entry) -> bool:
-        """Return True if a write could give this id to a file's new content before the delete."""
-        if entry["id"] != "null":
-            return False
-        if self._is_paused is None:
-            url = self._file_of(entry).route_url("versions", limit="1")
-            self._is_paused = self._client.request("GET", url).json()["versioning"] != "on"
-            if self._is_paused:
+        if entry["id"] == "null" and not self._versioning:
+            self._versioning = self._read_newest_versions(self._file_of(entry))["versioning"]
+            if self._versioning != "on":
                 warn(
                     "Old versions with the id null stay, because new writes get that id while "
                     "versioning is paused. To include them, first run "
                     f"`{format_bucket_set(self._path.bucket, '--versioning on')}`."
                 )
-        return self._is_paused
+        return can_be_replaced(entry["id"], self._versioning)
+
+    def _read_newest_versions(self, file: StoredPath) -> Any:
+        url = file.route_url("versions", limit=str(NEWEST_VERSIONS))
+        return self._client.request("GET", url).json()
 
     def _file_of(self, entry: Entry) -> StoredPath:
         return StoredPath(self._path.bucket, entry["key"])
 
-    def _record(self, entry: Entry, outcome: str) -> None:
+    def _record(self, entry: Entry, outcome: Outcome) -> None:
         with self._lock:
             self._counts.update({outcome: 1, f"{outcome}_bytes": entry["size"] or 0})
             if self._session.as_json:
                 file = self._file_of(entry)._asdict()
                 click.echo(json.dumps({**file, "version": entry["id"], "outcome": outcome}))
-            elif self._options.dry_run:
+            elif self._options.dry_run and outcome == "deleted":
                 click.echo(f"{self._file_of(entry)} {escape_control_chars(entry['id'])}")
+
+    def _describe_locked(self) -> str:
+        return f"Object lock protects {format_count(self._counts['locked'], 'old version')}."
 
     def _describe_total(self) -> str:
         count = format_count(self._counts["deleted"], "old version")

@@ -6,12 +6,12 @@ import re
 
 import attrs
 
-from dynamo.errors import BadRequest, CallersFault, LockChanged, NoSuchVersion
+from dynamo.errors import BadRequest, CallersFault, LockChanged, NoSuchVersion, PreconditionFailed
 from dynamo.features.access.permissions import access_of
 from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.object_lock.rules import lock_reason
 from dynamo.features.versioning.sibling_deletion import delete_sibling
-from dynamo.features.versioning.version_deletion import VersionDeletion
+from dynamo.features.versioning.version_deletion import VersionDeletion, current_version_error
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.http.route_description import (
@@ -40,6 +40,7 @@ _QUERY: ParameterTypes = {
     "bypass_governance": documented(
         bool, "Ignore a GOVERNANCE retention. Requires `s3:BypassGovernanceRetention`."
     ),
+    "only_if_old": documented(bool, "Fail with 412 unless the file has a newer version."),
 }
 
 
@@ -65,7 +66,7 @@ class VersionDeletionApi:
         required_query=("version",),
         headers=IDEMPOTENCY_HEADER,
         responses={204: ResponseSpec(None, "The version was deleted, or did not exist.")},
-        errors=(VersionLocked, LockChanged, NoSuchVersion),
+        errors=(VersionLocked, LockChanged, NoSuchVersion, PreconditionFailed),
         unaudited=FILE_DELETE,
     )
     async def delete_version(self, request: Request, bucket: str, key: str) -> HttpResponse:
@@ -83,6 +84,7 @@ class VersionDeletionApi:
                 "bad_parameter", "version must be an id from the list of the file's versions."
             )
         bypass = read_flag(query, "bypass_governance")
+        only_if_old = read_flag(query, "only_if_old")
         reject_unsupported_headers(request.head.fields)
         request.foreground = True
 
@@ -97,12 +99,19 @@ class VersionDeletionApi:
                 # A policy that protects the null version protects each of its siblings.
                 arguments = Arguments(version_id=NULL)
                 access_of(request).require("DeleteObjectVersion", *file, None, arguments)
+                if only_if_old:  # Every sibling is current.
+                    raise current_version_error()
                 attempt = read_idempotent_attempt(request, version_id.encode())
                 await delete_sibling(
                     self.coordinator, *file, version_id, attempt, request.check_client_left
                 )
             else:
                 await VersionDeletion(
-                    self.coordinator, request, *file, version_id, require_unlocked
+                    self.coordinator,
+                    request,
+                    *file,
+                    version_id,
+                    require_unlocked,
+                    only_if_old=only_if_old,
                 ).run()
         return HttpResponse(204, [])

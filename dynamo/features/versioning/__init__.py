@@ -3,7 +3,7 @@
 `service.VersionedFiles` implements the coordinator's `Files` extension point. The kernel defines
 the record keys of versions (`dynamo.kernel.model.formats.versions`).
 
-    rules/           version ordering, also against imports, and history metadata for restores
+    rules/           version ordering, also against imports; old versions; history for restores
     service          writes, reads and lists current versions
     current_versions reduces a scan to the current version of each file
     reader           finds the newest version, and those written by earlier attempts

@@ -151,6 +151,22 @@ async def peek_newest(
     return await replicas.scan_file(bucket_id, quorum, key, NEWEST_FETCH, scan_first)
 
 
+async def find_newest_readable(
+    replicas: Replicas, bucket: Bucket, quorum: QuorumOptions, key: str
+) -> FileVersion | None:
+    """Return a file's newest readable version or delete marker. Raises `QuorumNotMet`."""
+
+    async def scan_readable(merge: MergedScan) -> FileVersion | None:
+        order = VersionSorter(latest_null=max_null_stamp(bucket.properties))
+        versions = VersionScan(FileScan(merge), order)
+        while (file := await versions.next()) is not None:
+            if file.version.is_readable:
+                return file
+        return None
+
+    return await replicas.scan_file(bucket.bucket_id, quorum, key, NEWEST_FETCH, scan_readable)
+
+
 async def read_version_records(
     replicas: Replicas, bucket_id: bytes, quorum: QuorumOptions, key: str, ids: Iterable[str]
 ) -> dict[str, Record]:

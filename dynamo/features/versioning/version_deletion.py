@@ -15,7 +15,9 @@ from dynamo.errors import (
     ResultReplaced,
     UnsupportedFeature,
 )
-from dynamo.features.versioning.rules.file_versions import versioning_of
+from dynamo.features.versioning.reader import find_newest_readable
+from dynamo.features.versioning.rules.file_versions import max_null_stamp, versioning_of
+from dynamo.features.versioning.rules.old_versions import is_old_version
 from dynamo.features.versioning.version_changes import remove_version
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.client_disconnects import require_recent_read
@@ -44,6 +46,9 @@ class VersionDeletion:
     condition: Condition | None = None
     """The client's precondition. A version is immutable, so a read can check it."""
 
+    only_if_old: bool = attrs.field(default=False, kw_only=True)
+    """If True, raise `PreconditionFailed` unless a recent read has found a newer version."""
+
     async def run(self) -> bool:
         """Delete the version, if it exists. Return True if it was a delete marker."""
         coordinator = self.coordinator
@@ -65,18 +70,26 @@ class VersionDeletion:
                 (await coordinator.find_bucket(self.bucket)).properties
             ):
                 raise
+            client_left = self.request.check_client_left
+            if self.only_if_old:
+                client_left = require_recent_read(coordinator.clock, client_left)
+                await self._require_old(None)
             with suppress(ResultReplaced):  # An earlier attempt succeeded.
-                await self._send_delete(self.request.check_client_left)
+                await self._send_delete(client_left)
             return False
         version = next(iter(read_result.record.siblings()), None)
         if version is None:
             return False
         if precondition is not None and (is_delete_marker(version) or precondition(version)):
             raise delete_precondition_failed()
+        if self.only_if_old:
+            await self._require_old(version)
         self.require_unlocked(version)
         properties = read_result.bucket.properties
+        # `remove_version` deletes only the version that was checked, and spares an overwrite.
+        is_conditional = precondition is not None or self.only_if_old
         with suppress(ResultReplaced):
-            if precondition is None and self._is_mutable_null_version(properties):
+            if not is_conditional and self._is_mutable_null_version(properties):
                 # The null version cannot be locked here, but can be overwritten. A delayed attempt
                 # of this request must not delete its replacement.
                 await self._send_delete(client_left)
@@ -111,6 +124,15 @@ class VersionDeletion:
             return read_result
         return await self._read_record(replace(STRICT, r=owner_count))
 
+    async def _require_old(self, version: Version | None) -> None:
+        """Raise `PreconditionFailed` unless the file has a newer version. None is unreadable."""
+        replicas = self.coordinator.replicas
+        bucket = await self.coordinator.find_bucket(self.bucket)
+        quorum = replicas.quorum_for(bucket, STRICT, "read")
+        newest = await find_newest_readable(replicas, bucket, quorum, self.key)
+        if not is_old_version(self.version_id, version, newest, max_null_stamp(bucket.properties)):
+            raise current_version_error()
+
     async def _verify_deleted(self) -> None:
         """Raise an error if a concurrent lock change prevented the deletion."""
         for version in (await self._read_record()).record.siblings():
@@ -136,6 +158,12 @@ class VersionDeletion:
             client_left=client_left,
             author=permissions_of(self.request).author(),
         )
+
+
+def current_version_error() -> PreconditionFailed:
+    return PreconditionFailed(
+        "The file has no newer readable version, so this one is not old, and was not deleted."
+    )
 
 
 def delete_precondition_failed() -> PreconditionFailed:

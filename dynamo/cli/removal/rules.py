@@ -1,0 +1,44 @@
+"""Decides which entries of a listing of versions `dynamo rm --old-versions` deletes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import groupby, takewhile
+from typing import Any
+
+Entry = dict[str, Any]
+"""A version or a delete marker, as `GET /v1/buckets/BUCKET/versions` lists it."""
+
+
+def select_old_versions(entries: Iterable[Entry]) -> Iterator[Entry]:
+    """Yield the entries that follow a readable one of the same file."""
+    for _, versions in groupby(entries, lambda entry: entry["key"]):
+        has_successor = False
+        for entry in versions:
+            if has_successor and not entry["latest"]:
+                yield entry
+            has_successor = has_successor or _is_readable(entry)
+
+
+def is_still_old(version_id: str, newest_entries: Iterable[Entry], versioning: str) -> bool:
+    """Return True if the first page of a file's versions proves that one of its versions is old."""
+    successors = takewhile(lambda entry: entry["id"] != version_id, newest_entries)
+    return any(map(_is_readable, successors)) and not can_be_replaced(version_id, versioning)
+
+
+def can_be_replaced(version_id: str, versioning: str) -> bool:
+    """Return True if a write could give this id to a file's new content before the delete."""
+    return version_id == "null" and versioning != "on"
+
+
+def is_locked(entry: Entry, *, bypass_governance: bool) -> bool:
+    """Return True if the listing shows a lock that would refuse the delete."""
+    locks = entry.get("locks", {})
+    if locks.get("legal_hold"):
+        return True
+    retention = locks.get("retention")
+    return retention is not None and not (bypass_governance and retention["mode"] == "GOVERNANCE")
+
+
+def _is_readable(entry: Entry) -> bool:
+    return bool(entry["deleted"]) or entry["size"] is not None
