@@ -290,6 +290,22 @@ async def test_a_version_is_deleted_unless_it_is_locked(bucket):
 
 
 @pytest_twisted.ensureDeferred
+async def test_an_old_version_stays_if_it_becomes_current_during_the_question(bucket):
+    await bucket.ask("PUT", "settings", body={"versioning": "on"})
+    await bucket.store(NAME, NAME)
+    new_id, old_id = await bucket.list_field("id", "versions", NAME)
+    page = bucket.open(NAME)
+    expect(page, old_id)
+    page.click_button("Delete", ".history li:not(.current)")
+    expect(page, "The other versions stay as they are.")
+    path = f"buckets/{bucket.name}/versions/{quote(NAME, safe='')}?version={new_id}"
+    await ask(bucket.node, "DELETE", path, **AS_OWNER)
+    page.click_button("Delete for good", "dialog")
+    expect(page, "This version was not deleted")
+    assert await bucket.list_field("id", "versions", NAME) == [old_id]
+
+
+@pytest_twisted.ensureDeferred
 async def test_the_size_of_a_folder_covers_all_pages_and_can_be_stopped(bucket):
     await bucket.ask("PUT", "settings", body={"versioning": "on"})
     await bucket.store("in/a", "in/a", "in/b", "in/deep/c", "in/gone", "inside")

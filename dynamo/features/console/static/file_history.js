@@ -140,7 +140,7 @@ function askToDeleteVersion(version, changed) {
       <p>${effect} <b>This cannot be undone.</b></p>`,
     act: async () => {
       try {
-        await send("DELETE", `${pathOf(bucket, key, "versions")}?${new URLSearchParams({version: version.id})}`);
+        await deleteVersion(bucket, key, version);
       } catch (error) {
         if (error.code !== "version_locked") throw error;
         throw new Error("This version is locked, and was not deleted. Its retention must end, and any legal hold be removed. "
@@ -151,6 +151,23 @@ function askToDeleteVersion(version, changed) {
       report(bucket, key, {text: `Deleted the ${what}.`}, changed);
     },
   });
+}
+
+/** Delete a version. Throw an error instead if it is shown as old, but has become the current one. */
+async function deleteVersion(bucket, key, {id, latest}) {
+  const path = pathOf(bucket, key, "versions");
+  const remove = query => send("DELETE", `${path}?${new URLSearchParams({version: id, ...query})}`);
+  if (latest) return remove();
+  try {
+    return await remove({only_if_old: true});
+  } catch (error) {
+    // A node before release 0.13.0 refuses the parameter.
+    if (error.code === "bad_parameter") {
+      if ((await get(`${path}?limit=1`)).versions[0].id !== id) return remove();
+    } else if (error.code !== "precondition_failed") throw error;
+  }
+  readHistory(bucket, key);
+  throw new Error("This version was not deleted, because the file no longer has a newer one that can be read.");
 }
 
 /** Return what happens to the open file if this version is deleted. */
