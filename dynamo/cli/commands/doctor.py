@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from email.utils import parsedate_to_datetime
 from typing import Any
 
@@ -20,6 +20,7 @@ from dynamo.cli.host_checks import (
     check_configuration,
     find_running_node,
 )
+from dynamo.cli.rollback import check_rollback, has_mixed_releases
 from dynamo.cli.setup.unit import DEFAULT_CONF
 from dynamo.cli.verdict import fetch_verdict, no_problems_route_message
 from dynamo.cli_support.session import Session, with_cluster
@@ -28,15 +29,7 @@ from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.network_errors import Unreachable
 from dynamo.client.node_client import NodeClient
 from dynamo.runtime.paths import exists
-from dynamo.text.phrases import escape_control_chars, format_names, render_local_time
-
-_OLDEST_RELEASE_TEXT = "The oldest release that can run this cluster is"
-
-_WITHOUT_VARIABLES = ("0.1.0", "0.2.0", "0.3.0")
-_CONFIG_ADVICE = (
-    "Releases before 0.4.0 accept fewer units in settings, and no variables. Check each "
-    "configuration with the old release's `dynamo doctor --conf FILE`."
-)
+from dynamo.text.phrases import escape_control_chars, render_local_time
 
 
 @click.command()
@@ -88,9 +81,9 @@ def command(session: Session, conf: str | None, rollback: bool) -> None:
         if diagnosis.tolerance:
             print_text(diagnosis.tolerance)
         severities += problems
-        if rollback or _has_mixed_releases(cluster):
+        if rollback or has_mixed_releases(cluster):
             click.echo("\nRollback:")
-            for finding in _check_rollback(client):  # These do not affect the exit status.
+            for finding in check_rollback(client):  # These do not affect the exit status.
                 _print_finding(finding)
     except Failure as failure:
         # The cluster's health is unknown, so exit with the status of the failed request.
@@ -157,41 +150,3 @@ def _print_finding(finding: CheckResult) -> None:
 
 def _print_line(severity: str, message: str) -> None:
     print_text(message, prefix=f"{severity:4}  ", colour=STYLES.get(severity))
-
-
-def _has_mixed_releases(cluster: Mapping[str, Any]) -> bool:
-    """Return True if the members in `/v1/cluster` report different releases."""
-    members = (member for member in cluster["members"] if member.get("liveness") != "left")
-    return len({member["version"] for member in members if member.get("version")}) > 1
-
-
-def _check_rollback(client: NodeClient) -> Iterator[CheckResult]:
-    """Yield the oldest possible release, and what prevents an older one."""
-    try:
-        report = client.get_json_or_none("/v1/rollback")
-    except Failure as failure:
-        yield CheckResult("note", f"{_OLDEST_RELEASE_TEXT} unknown. {failure.message}")
-        return
-    if report is None:
-        yield CheckResult(
-            "note", f"{_OLDEST_RELEASE_TEXT} unknown. Releases before 0.6.0 do not report it."
-        )
-        return
-    oldest_release = report["oldest_release"] or "unknown"
-    yield CheckResult(
-        "note",
-        f"{_OLDEST_RELEASE_TEXT} {oldest_release}.",
-        _CONFIG_ADVICE if oldest_release in _WITHOUT_VARIABLES else "",
-    )
-    for note in report.get("notes", ()):
-        yield CheckResult("note", note)
-    for member, reason in report["unchecked"].items():
-        yield CheckResult("note", f"{member} {reason}.")
-    for obstacle in report["obstacles"]:
-        message = (
-            f"Needs {obstacle['needs']} ({format_names(obstacle['nodes'])}): {obstacle['reason']}"
-        )
-        if obstacle["remedy"]:
-            yield CheckResult("note", message, obstacle["remedy"])
-        else:
-            yield CheckResult("note", f"{message} This is permanent.")
