@@ -17,6 +17,7 @@ from dynamo.config.container import (
     is_in_container,
     restrict_added_pod,
 )
+from dynamo.config.default_directory import check_default_directory
 from dynamo.config.environment import add_error_location, apply_overrides
 from dynamo.config.first_start import other_seeds
 from dynamo.config.parsing import build
@@ -90,10 +91,13 @@ def resolve_config(
     if is_in_container(environ):
         values = advertise_host_name(values, host_name)
     config = build(values, base=base, host_name=host_name)
-    if is_in_container(environ) and (values.get("node") or {}).get("name") is None:
+    node = values.get("node") or {}
+    if is_in_container(environ) and node.get("name") is None:
         config = adopt_volume_name(config, host_name)
     if "join_only" not in (values.get("cluster") or {}):
         config = restrict_added_pod(config, environ)
+    if node.get("data_dir") is None:
+        config = check_default_directory(config, is_named_by_host=node.get("name") is None)
     folder = config.node.data_dir
     stored_secrets = (f"secrets/{name}" for name in ("cluster", "admin"))
     keys_with_bom = (

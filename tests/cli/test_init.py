@@ -410,3 +410,13 @@ def test_an_unused_file_of_release_0_7_starts_with_the_advised_command(monkeypat
         prepare_secrets(config, os.urandom)
     subprocess.run(["sh", "-c", str(refusal.value).split("`")[1]], check=True)
     assert prepare_secrets(config, os.urandom).starts_cluster
+
+
+def test_a_store_under_another_name_is_named(monkeypatch) -> None:
+    Path("data/oldbox/store").mkdir(parents=True)
+    monkeypatch.setattr("socket.gethostname", lambda: "newbox")
+    result = run_command("init", "--no-start", "--address", "127.0.0.1")
+    assert (result.exit_code, "data/oldbox" in result.stderr) == (0, True)
+    Path("node.yaml").unlink()
+    result = run_command("init", "--no-start", "--address", "127.0.0.1", "--name", "oldbox")
+    assert (result.exit_code, "Warning" in result.stderr) == (0, False)

@@ -22,6 +22,7 @@ from dynamo.cli.setup.address import (
 from dynamo.cli.setup.local_node import CONF_NAME, SECRET_VARIABLE, remember_conf
 from dynamo.cli.setup.programs import run_node, start_command
 from dynamo.cli.setup.unit import processes_option
+from dynamo.cli_support.session import warn
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.login import read_piped_line
 from dynamo.client.node_list import is_loopback
@@ -117,18 +118,24 @@ def command(
     except OSError as error:
         raise Failure(f"{error.filename or conf} cannot be written: {error.strerror}.") from None
     remember_conf(conf)
-    if config.listen.cluster.is_loopback:
-        click.echo("`dynamo expand` can open the store to other machines later.", err=True)
-    click.echo(
-        f"Wrote {conf} for the node {config.node.name} of the cluster {config.cluster.name}. This "
-        f"command starts the node:\n    {command_line}",
-        err=True,
-    )
+    _announce_config(conf, config)
     if not no_start:
         click.echo("Starting the node. Press Ctrl-C to stop it.", err=True)
         # The node reads the secret from the file, as it will next time.
         os.environ.pop(SECRET_VARIABLE, None)
         run_node(conf)
+
+
+def _announce_config(conf: str, config: Config) -> None:
+    for warning in config.doubts:
+        warn(warning)
+    if config.listen.cluster.is_loopback:
+        click.echo("`dynamo expand` can open the store to other machines later.", err=True)
+    click.echo(
+        f"Wrote {conf} for the node {config.node.name} of the cluster {config.cluster.name}. This "
+        f"command starts the node:\n    {start_command(conf)}",
+        err=True,
+    )
 
 
 def _add_advertised_addresses(
