@@ -154,6 +154,9 @@ class WaitState(NamedTuple):
     caveats: Sequence[str] = ()
     """What keeps the cluster from being called healthy, but is no reason to wait."""
 
+    split: str = ""
+    """Why a member and one of its seeds serve different stores, or "". A rollout may go on."""
+
 
 def check_cluster(
     session: Session, drained_processes: set[str], may_be_unready: Container[str] = ()
@@ -196,7 +199,7 @@ def check_cluster(
         return WaitState(response, failure.message)
     if redundancy is None or redundancy["settled"]:
         caveats = [*readiness.caveats, *(redundancy["reasons"] if redundancy else ())]
-        return WaitState(response, fragment_work, caveats)
+        return WaitState(response, fragment_work, caveats, escape_control_chars(readiness.split))
     reasons = escape_control_chars(" ".join(redundancy["reasons"]))
     if redundancy["files_lost"] and not fragment_work:
         raise Failure(

@@ -20,6 +20,7 @@ from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.text.phrases import render_names
 from dynamo.text.problem_reports import (
     HEALTH_UNKNOWN,
+    SEED_VETOED,
     SURVEY_CODES,
     Json,
     make_unknown_problem,
@@ -55,6 +56,9 @@ class Readiness(NamedTuple):
 
     caveats: Sequence[str] = ()
     """Why the cluster cannot be called healthy even so."""
+
+    split: str = ""
+    """Why a member and one of its seeds serve different stores, or ""."""
 
 
 def fetch_verdict(session: Session, client: NodeClient, cluster: Json) -> Verdict:
@@ -112,7 +116,8 @@ def fetch_readiness(session: Session, members: Sequence[Json]) -> Readiness:
     caveats = [problem["says"] for problem in problems if _is_caveat(problem)]
     if unchecked_nodes:
         caveats.append(make_unknown_problem(render_names(unchecked_nodes), "older")["says"])
-    return Readiness("", caveats)
+    split = next((problem["says"] for problem in problems if problem["code"] == SEED_VETOED), "")
+    return Readiness("", caveats, split)
 
 
 def _add_reports(

@@ -14,6 +14,7 @@ from dynamo.text.phrases import format_names, format_size
 Json = Mapping[str, Any]
 
 HEALTH_UNKNOWN = "health_unknown"
+SEED_VETOED = "seed_vetoed"
 
 OUTAGE_CODES = ("quorum_lost", "partitions_unreadable", "buckets_unavailable")
 """The problems that say which requests fail."""

@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 
 from dynamo.cli.health import Diagnosis
+from dynamo.cli.rollout.nodes import Nodes
+from dynamo.cli_support.session import Session
 from dynamo.client.login import Login, store_login
 from dynamo.client.node_client import Timing
 from dynamo.config.client_certificates import derive_client_ca_pems
@@ -431,3 +433,18 @@ def test_wait_learns_of_a_hold_without_another_request(store: ScriptedNode) -> N
     store.cluster["holds"] = ["The hold lasts."]
     assert "The hold lasts." in run_command("wait", "--timeout", "1", url=store.url).stderr
     assert {request.path for request in store.requests()} == {"/v1/cluster"}
+
+
+@pytest.mark.parametrize(("code", "status"), [("seed_vetoed", 1), ("store_collision", 0)])
+def test_wait_fails_for_a_vetoed_seed_but_a_rollout_goes_on(store, monkeypatch, code, status):
+    says = "A veto keeps n1 apart from its seed."
+    store.problems.append(
+        {"code": code, "severity": "warn", "about": "n1", "says": says, "means": "", "do": []}
+    )
+    result = run_command("wait", "--timeout", "2", url=store.url)
+    assert (result.exit_code, says in result.stderr) == (status, True)
+
+    session = Session()
+    session.login = Login(store.url)
+    monkeypatch.setattr(Nodes, "open_session", lambda *_: session)
+    assert Nodes("store", 8001, "", "").check_health(["store-0"], set()).wait_reason == ""

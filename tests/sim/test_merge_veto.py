@@ -104,6 +104,8 @@ def test_no_start_order_exposes_or_expires_a_file_from_before_the_meeting(trial_
         assert 200 not in [read(machines, m, name, key) for m in ALL for key in (tester, None)]
         assert "open 'docs' to the access key 'tester'" in await_veto(machines, machine)
     assert read(machines, 1, "old", None) == 200
+    has_vetoed_seed = [bool(find_problems(machines, m, "seed_vetoed")) for m in ALL]
+    assert has_vetoed_seed == [bool(files and trial_seeds), bool(files), bool(files)]
 
 
 @long
@@ -126,6 +128,7 @@ def test_a_store_that_grows_serves_until_consent_even_after_the_first_minutes():
     machines.await_health(ALL)
     machines.world.run_for(15)
     assert [read(machines, 3, name, None) for name in ("old", "new")] == [200, 200]
+    assert not any(find_problems(machines, machine, "seed_vetoed") for machine in ALL)
 
 
 @long

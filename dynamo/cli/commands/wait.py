@@ -33,7 +33,8 @@ def command(session: Session, timeout: float) -> None:
 
     The command returns when all members are up, no hints are pending, no ring change is in
     progress, and every partition has all its replicas and fragments. Run it after each node of a
-    rolling restart or rolling upgrade. It does not wait for an evicted node that is down.
+    rolling restart or rolling upgrade. It does not wait for an evicted node that is down. It does
+    not succeed while a veto keeps a member apart from one of its seeds.
     """
     timing = session.timing
     started_at = timing.now()
@@ -44,7 +45,9 @@ def command(session: Session, timeout: float) -> None:
     drained_processes = set[str]()
     with ProgressBar(timing) as bar:
         while True:
-            response, wait_reason, caveats = check_cluster(session, drained_processes)
+            response, wait_reason, caveats, split = check_cluster(session, drained_processes)
+            if split:
+                wait_reason = f"{split} `dynamo status` shows the ways out."
             now = timing.now()
             if response is not None and not wait_reason:
                 break

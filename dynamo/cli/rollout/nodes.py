@@ -44,7 +44,7 @@ class Nodes:
         for pod in pods:
             session = self.open_session(pod)
             try:
-                response, reason, _ = check_cluster(session, drained_processes, may_be_unready)
+                state = check_cluster(session, drained_processes, may_be_unready)
             except Failure as failure:
                 if failure.exit_code != EXIT_DENIED:
                     raise
@@ -53,8 +53,9 @@ class Nodes:
                     "`dynamo wait`, and then delete one pod. The upgrade then continues."
                 )
                 continue
-            if response is not None:
-                return HealthReport(response.json(), reason)
+            reason = state.reason
+            if state.response is not None:
+                return HealthReport(state.response.json(), reason)
         return HealthReport(None, reason)
 
     def fetch_status(self, pod: str) -> NodeStatus | None:

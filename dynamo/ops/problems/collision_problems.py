@@ -8,6 +8,8 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.meetings import Meeting
 from dynamo.kernel.membership.membership import Membership
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.text.phrases import format_names
+from dynamo.text.problem_reports import SEED_VETOED
 
 _REMEDIES = (
     Remedy(
@@ -31,6 +33,25 @@ def list_collision_problems(view: Membership) -> Iterator[Problem]:
         if meeting.lineage not in lineages:
             lineages.add(meeting.lineage)
             yield _describe_meeting(host_of(view.name), meeting)
+
+
+def list_vetoed_seed_problems(view: Membership) -> Iterator[Problem]:
+    """Yield a problem if a veto separates this node from a seed. Both stores may serve then."""
+    seeds = [
+        meeting.address
+        for meeting in view.meetings.by_address.values()
+        if meeting.is_seed and meeting.collisions and meeting.lineage in view.meetings.vetoes
+    ]
+    if seeds:
+        host = host_of(view.name)
+        summary = (
+            f"A veto keeps {host} apart from the store at {format_names(seeds)} in its "
+            "cluster.seeds."
+        )
+        impact = (
+            "Each store answers 404 for the files of the other. `dynamo wait` does not succeed."
+        )
+        yield Problem(SEED_VETOED, "warn", host, summary, impact, _REMEDIES)
 
 
 def _describe_meeting(host: str, meeting: Meeting) -> Problem:
