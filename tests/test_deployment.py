@@ -508,6 +508,31 @@ def test_prometheus_takes_the_rules_and_the_queries_of_the_dashboard(tmp_path: P
     run("promtool", "check", "rules", RULES, tmp_path / "rules.yml")
 
 
+@pytest.mark.long
+def test_the_critical_alert_names_the_node_of_a_failed_disk(tmp_path: Path) -> None:
+    def make_alert(summary, **labels):
+        return {
+            "exp_labels": {"severity": "critical", **labels},
+            "exp_annotations": {"summary": summary, "description": "Run `dynamo doctor`."},
+        }
+
+    series = [
+        {"series": f'dynamo_problems{{code="{code}",severity="bad",instance="{node}"}}'}
+        | {"values": "1x5"}
+        for code, node in (("disk_fails", "n1"), ("files_lost", "n1"), ("files_lost", "n2"))
+    ]
+    alerts = [
+        make_alert("n1 cannot store files: disk_fails.", code="disk_fails", instance="n1"),
+        make_alert(
+            "Files cannot be read or written, or may be lost: files_lost.", code="files_lost"
+        ),
+    ]
+    check = {"eval_time": "3m", "alertname": "DynamoFilesAffected", "exp_alerts": alerts}
+    test = {"interval": "1m", "input_series": series, "alert_rule_test": [check]}
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))
+    run("promtool", "test", "rules", tmp_path / "test.yml")
+
+
 def test_a_node_has_each_metric_of_the_rules_and_the_dashboard() -> None:
     s3 = S3Cluster(1)
     s3.make_bucket()

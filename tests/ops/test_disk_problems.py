@@ -80,3 +80,15 @@ def test_permissions_and_limits_are_not_a_disk_to_be_replaced(number: int, advic
     (problem,) = (each for each in problems if each.code == "disk_fails")
     assert problem.says.endswith("the reason.")
     assert [advice in remedy.text for remedy in problem.do] == [True]
+
+
+@pytest.mark.parametrize(
+    ("peers", "first_advice"), [((PeerSnapshot(name="n1"),), "mount an empty"), ((), "copy what")]
+)
+def test_a_broken_disk_gets_one_remedy_and_a_plain_headline(peers, first_advice) -> None:
+    disk = DiskState(faults=("The store cannot be written: mdb_txn_commit: Input/output error",))
+    problems = find_problems(HealthSnapshot(name="n2", api="a:1", peers=peers, disk=disk))
+    (problem,) = (each for each in problems if each.code == "disk_fails")
+    assert problem.says.endswith("cannot be written: Input/output error.")
+    assert "mdb_txn_commit" in problem.means
+    assert problem.do[1].text.startswith(f"If the disk is broken, stop n2, {first_advice}")

@@ -5,11 +5,18 @@ groups:
   - name: dynamo-is-it-well
     rules:
       - alert: DynamoFilesAffected
-        expr: max by (cluster, code) (dynamo_problems{severity="bad"}) > 0
+        # One node reports its own disk. Any node may report the other problems.
+        expr: >-
+          max by (cluster, code, instance) (
+            dynamo_problems{severity="bad",code=~"disk_fails|disk_hangs|disk_full"}) > 0
+          or max by (cluster, code) (
+            dynamo_problems{severity="bad",code!~"disk_fails|disk_hangs|disk_full"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Files cannot be read or written, or may be lost: {{ $labels.code }}."
+          summary: >-
+            {{ if $labels.instance }}{{ $labels.instance }} cannot store files{{ else }}Files
+            cannot be read or written, or may be lost{{ end }}: {{ $labels.code }}.
           description: Run `dynamo doctor`.
       - alert: DynamoBucketsUnavailable
         expr: max by (cluster, operation) (dynamo_redundancy_unavailable_buckets) > 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import re
 from collections.abc import Iterator
 
 from dynamo.ops.capacity.rules import DAY_S, WEEK_S
@@ -24,6 +25,8 @@ LOW_SHARE = 0.2
 LOW_BYTES = 2 * 10**9
 """Below this many free bytes, the `LOW_SHARE` warning applies even if the node stores little
 data."""
+
+_LMDB_CALL = re.compile(r"\b(mdb_\w+): ")
 
 _OWNER_REMEDY = Remedy(
     "If another user, such as root, has written to the node's directories, give them back to the "
@@ -56,14 +59,11 @@ def _disk_failure_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
         "Move the directory back if it was moved, or mount or repair the disk. Restart the node "
         "if the problem persists."
     )
-    move_remedy = Remedy(
-        f"If the disk is broken, stop {node}, copy what can be read of its data directory to a new "
-        "disk, and start it there. The node then repairs the damaged data. Keep the old disk "
-        "until then."
-    )
     log_remedy = Remedy("Check the system log for disk errors.", "dmesg | tail")
     # For one of several disks, `disk_away` says how to replace it.
-    remedies: tuple[Remedy, ...] = (log_remedy,) if disk.is_listed else (repair_remedy, move_remedy)
+    remedies: tuple[Remedy, ...] = (
+        (log_remedy,) if disk.is_listed else (repair_remedy, _advise_on_broken_disk(snapshot))
+    )
     if disk.is_read_only:
         impact += " It still serves reads, but cannot start with this disk until it is writable."
         remount_remedy = Remedy(
@@ -79,11 +79,26 @@ def _disk_failure_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
         remedies = (_OPEN_FILES_REMEDY,)
     severity: Severity = "warn" if disk.is_listed else "bad"
     for fault in disk.faults:
-        message = f"{_describe_disk(disk, node)} is failing: {fault.rstrip('.')}."
-        yield Problem("disk_fails", severity, node, message, impact, remedies, stops=True)
+        cause = _LMDB_CALL.sub("", fault).rstrip(".")
+        message = f"{_describe_disk(disk, node)} is failing: {cause}."
+        details = "".join(f" The failed call is {call}." for call in _LMDB_CALL.findall(fault))
+        yield Problem("disk_fails", severity, node, message, impact + details, remedies, stops=True)
     if disk.silent_s:
         message = f"{_describe_disk(disk, node)} is unresponsive."
         yield Problem("disk_hangs", severity, node, message, impact, (log_remedy,), stops=True)
+
+
+def _advise_on_broken_disk(snapshot: HealthSnapshot) -> Remedy:
+    node = snapshot.name
+    copy_advice = "copy what can be read of its data directory to a new disk, and start it there"
+    if not snapshot.peers:
+        return Remedy(f"If the disk is broken, stop {node}, {copy_advice}. Keep the old disk.")
+    return Remedy(
+        f"If the disk is broken, stop {node}, mount an empty disk, and let it join again, as "
+        '"A disk died" in the recovery guide describes. It then recovers its files from the other '
+        f"nodes. If it has the only replica of a file, as with n=1, instead {copy_advice}. Keep "
+        "the old disk until `dynamo wait` succeeds."
+    )
 
 
 def _space_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
