@@ -392,7 +392,7 @@ def _make_multiprocess_service(
     disks = prepare_startup_disks(config)
     in_thread = thread_pool_executor(reactor)
     roster = WorkerRoster(config)
-    config = replace(config, doubts=(*config.doubts, *disks.warnings))
+    config = replace(config, doubts=(*config.doubts, *disks.warnings, *disks.notes))
     if disks.disk_list is not None:
         roster = DiskRoster(config, disks.disk_list, disks.probes, reactor, in_thread)
     supervisor = HostSupervisor(

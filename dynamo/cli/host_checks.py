@@ -58,18 +58,23 @@ def check_clock_skew(node: str, ahead_s: float) -> CheckResult:
 def check_configuration(session: Session, path: str) -> Iterator[CheckResult]:
     """Check a node's configuration file, and the ports, the disk and the seeds that it names."""
     # Imported lazily to keep startup fast.
+    from dynamo.cli.unseen_secrets import load_with_placeholders
     from dynamo.config import ConfigError, load
     from dynamo.config.machine_check import check_usable
 
     environ = add_service_variables(path, os.environ)
     try:
-        config = load(path, host_name=socket.gethostname(), environ=environ)
+        config, unseen_keys = load_with_placeholders(path, environ)
+        is_running = _is_running(session, config)
+        if unseen_keys and not is_running:  # Nothing shows that a service has those secrets.
+            config = load(path, host_name=socket.gethostname(), environ=environ)
         yield CheckResult("ok", f"{escape_control_chars(path)} is valid.")
         yield from (CheckResult("warn", escape_control_chars(warning)) for warning in config.doubts)
-        if is_running := _is_running(session, config):
+        if is_running:
             yield CheckResult(
                 "ok", f"{escape_control_chars(config.node.name)} is running on {config.listen.api}."
             )
+            yield from map(_describe_unseen_secret, unseen_keys)
         else:
             check_usable(config, path, environ)
             yield CheckResult("ok", "Its ports are free.")
@@ -87,13 +92,23 @@ def check_configuration(session: Session, path: str) -> Iterator[CheckResult]:
     yield from _check_seeds(config)
 
 
+def _describe_unseen_secret(key: str) -> CheckResult:
+    return CheckResult(
+        "note",
+        f"{escape_control_chars(key)} was not checked, because this command cannot see it. The "
+        "node may get it from the variables of its service.",
+        "Before a restart, check that the service still sets it, or run this command with the "
+        "same variables. The node does not start without it.",
+    )
+
+
 def find_running_node(session: Session, path: str) -> str | None:
     """Return the address at which the node of a configuration file responds, if it does."""
-    from dynamo.config import ConfigError, load
+    from dynamo.cli.unseen_secrets import load_with_placeholders
+    from dynamo.config import ConfigError
 
-    environ = add_service_variables(path, os.environ)
     try:
-        config = load(path, host_name=socket.gethostname(), environ=environ)
+        config = load_with_placeholders(path, add_service_variables(path, os.environ)).config
     except ConfigError:
         return None  # `check_configuration` reports this.
     if not _is_running(session, config):
@@ -162,6 +177,7 @@ def _check_start(config: Config, is_running: bool) -> Iterator[CheckResult]:
     for reason in dry_run.refusals:
         yield CheckResult("bad", escape_control_chars(f"{verdict} {reason}"))
     yield from (CheckResult("warn", escape_control_chars(text)) for text in dry_run.warnings)
+    yield from (CheckResult("note", escape_control_chars(text)) for text in dry_run.notes)
     with suppress(OSError):
         if (owner := config.node.data_dir.stat().st_uid) != os.geteuid():
             yield CheckResult(

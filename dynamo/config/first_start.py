@@ -275,15 +275,23 @@ def _refuse_lost_directory(config: Config, folder: SecretFolder) -> None:
         )
 
 
+def has_lost_secret(config: Config, folder: SecretFolder) -> bool:
+    """Return True if other machines can reach a node that lacks the secret that it once had."""
+    if config.cluster.secret or config.listen.cluster.is_loopback:
+        return False
+    return bool(_list_secret_markers(folder))
+
+
+def _list_secret_markers(folder: SecretFolder) -> list[Path]:
+    return [path for path in (folder.path / MEMBERS_CA_FILE, folder.marker_file) if exists(path)]
+
+
 def _refuse_lost_secret(config: Config, folder: SecretFolder) -> None:
     """Raise `ConfigError` if the cluster has a secret, and this node has lost it.
 
     Otherwise a mistake in the configuration would open the cluster port to everybody.
     """
-    marker_files = [
-        path for path in (folder.path / MEMBERS_CA_FILE, folder.marker_file) if exists(path)
-    ]
-    if config.cluster.secret or config.listen.cluster.is_loopback or not marker_files:
+    if not has_lost_secret(config, folder):
         return
     raise ConfigError(
         "cluster.secret",
@@ -291,7 +299,7 @@ def _refuse_lost_secret(config: Config, folder: SecretFolder) -> None:
         f"{config.listen.cluster} could read and change all files. Give it the secret that it "
         "had: access keys and encrypted files need it. `dynamo invite` on another node prints "
         "it. Only if the cluster no longer uses a secret, delete "
-        f"{' and '.join(map(str, marker_files))}",
+        f"{' and '.join(map(str, _list_secret_markers(folder)))}",
     )
 
 

@@ -73,7 +73,8 @@ def find_suspicious_values(
             if problem := _find_string_typo(key, expanded_text, _VARIABLE_TYPOS):
                 yield ConfigError(key, problem)
     for key, location in keys.items():
-        if key not in texts and (key in RULES or is_secret(key)):
+        is_replaced = key in texts or key.removesuffix("_file") in texts
+        if not is_replaced and (key in RULES or is_secret(key)):
             for value in location.values:
                 if problem := _find_scalar_typo(config, key, value):
                     yield ConfigError(key, problem)

@@ -42,6 +42,9 @@ class DryRun:
     warnings: list[str] = attrs.field(factory=list)
     """The faults with which it would start."""
 
+    notes: list[str] = attrs.field(factory=list)
+    """What it would ignore, although nothing is at fault."""
+
     def run(self) -> None:
         with _collecting(self.refusals):
             check_directory_writable(self.config.node.data_dir)
@@ -62,6 +65,7 @@ class DryRun:
         self.config = adopt_name(self.config, self.host_name, folder)
         disks = prepare_startup_disks(self.config, is_dry_run=True)
         self.warnings += disks.warnings
+        self.notes += disks.notes
         self.config = prepare_secrets(self.config, os.urandom, folder=folder).config
         node = self.config.node
         self._check_member(member_config(self.config, 0))

@@ -17,6 +17,8 @@ import pytest
 import pytest_twisted
 
 from dynamo.config.client_certificates import issue_server_certificate
+from dynamo.features.disks.folders import update_disk_list
+from dynamo.features.disks.rules.disk_list import DiskList, ListedDisk
 from dynamo.http.certificates import BadCertificate
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.facts import write_fact
@@ -226,3 +228,68 @@ def test_an_advertised_address_that_the_machine_lacks_is_reported(store) -> None
     output = doctor(store, "advertise: {api: '192.0.2.7:8001'}").stdout
     assert "advertises 192.0.2.7, which is not an address of this machine" in output
     assert "correct advertise.api" in output
+
+
+def check_exposed_node(store, settings: str, *, is_running: bool) -> tuple[int, str]:
+    """Check a node that has had a cluster secret. Return the status and the output."""
+    api, cluster = free_ports(2)
+    api = store.url.rpartition(":")[2] if is_running else api
+    Path("data/chunks/tmp").mkdir(parents=True, exist_ok=True)
+    Path("data/needs_secret").touch()
+    Path("data/verbatim").touch()
+    Path("node.yaml").write_text(
+        f"node: {{name: n1, data_dir: data}}\n{settings}\n"
+        f"listen: {{api: '127.0.0.1:{api}', cluster: '0.0.0.0:{cluster}'}}\n"
+        f"advertise: {{cluster: '127.0.0.1:{cluster}'}}"
+    )
+    tree = read_tree()
+    result = run_command("doctor", "--conf", "node.yaml", url=store.url)
+    assert read_tree() == tree
+    return result.exit_code, " ".join(result.stdout.split())
+
+
+@pytest.mark.parametrize(
+    ("settings", "key"),
+    [
+        ("", "cluster.secret"),
+        ('cluster: {secret: "${SERVICE_SECRET}"}', "cluster.secret"),
+        ('cluster: {secret_file: "${CREDENTIALS_DIRECTORY}/secret"}', "cluster.secret"),
+        (f'cluster: {{secret: {SECRET}, admin_token: "${{TOKEN}}"}}', "cluster.admin_token"),
+        ('bootstrap: {key_id: root, key_secret: "${KEY}"}', "bootstrap.key_secret"),
+    ],
+)
+def test_an_unseen_secret_is_a_note_only_beside_a_running_node(store, settings, key) -> None:
+    status, output = check_exposed_node(store, settings, is_running=True)
+    assert (status, f"note {key} was not checked" in output) == (0, True), output
+    status, output = check_exposed_node(store, settings, is_running=False)
+    assert (status, "was not checked" in output) == (11, False), output
+
+
+@pytest.mark.parametrize(
+    ("settings", "reason"),
+    [
+        ("log: {audit: missing/audit.log}", "missing/audit.log cannot be written"),
+        ("cluster: {secret_file: missing}", "cluster.secret_file"),
+        ('cluster: {name: "${NAME}"}', "needs the variable NAME"),
+    ],
+)
+def test_an_unseen_secret_hides_no_other_fault(store, settings, reason) -> None:
+    status, output = check_exposed_node(store, settings, is_running=True)
+    assert (status, reason in output) == (11, True), output
+
+
+def test_a_removed_disk_is_only_a_note(store) -> None:
+    api, cluster = free_ports(2)
+    disk = Path("disk").absolute()
+    disk.mkdir()
+    Path("data").mkdir()
+    update_disk_list(
+        Path("data"), lambda _: DiskList(seen=(str(disk),)).put(ListedDisk(0, 0, 0, ""))
+    )
+    Path("node.yaml").write_text(
+        "node: {name: n1, data_dir: data, disks: [disk]}\n"
+        f"listen: {{api: '127.0.0.1:{api}', cluster: '127.0.0.1:{cluster}'}}"
+    )
+    result = run_command("doctor", "--conf", "node.yaml", url=store.url)
+    advice = "is no longer a disk of n1. Delete its entry from node.disks."
+    assert (result.exit_code, advice in " ".join(result.stdout.split())) == (0, True), result.stdout

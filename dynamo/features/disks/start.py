@@ -56,6 +56,9 @@ class StartupDisks:
     warnings: tuple[str, ...]
     """Warnings about unusable entries in `node.disks`."""
 
+    notes: tuple[str, ...] = ()
+    """Advice about the entries whose disks were removed."""
+
 
 def prepare_startup_disks(config: Config, *, is_dry_run: bool = False) -> StartupDisks:
     """Label the new disks of a node, store the list, and return it. Raise `ConfigError`."""
@@ -109,6 +112,7 @@ class _DiskDiscovery:
         is_new = self._stored_list is None and not disk_list.disks
         is_first = is_new and not self._has_store
         warnings = []
+        notes = []
         if is_new and self._has_store:
             disk_list = self._process_disks  # Their directories hold the existing data.
             if len(disk_list.disks) < self._config.node.processes:
@@ -118,22 +122,30 @@ class _DiskDiscovery:
                 return StartupDisks(None, {}, (warning,))
         self._refuse_lost_directory(disk_list)
         for folder in self._configured_folders:
-            if all(disk.folder != folder for disk in disk_list.disks):
-                try:
-                    disk_list = disk_list.put(
-                        self._admit_folder(disk_list, folder, is_first=is_first)
-                    )
-                except OperationRefused as refusal:
-                    if is_first:
-                        raise ConfigError("node.disks", str(refusal)) from None
-                    warnings.append(f"A folder in node.disks is not used: {refusal}")
+            if any(disk.folder == folder for disk in disk_list.disks):
+                continue
+            if folder in disk_list.seen:
+                notes.append(self._describe_removed_disk(folder))
+                continue
+            try:
+                disk_list = disk_list.put(self._admit_folder(disk_list, folder, is_first=is_first))
+            except OperationRefused as refusal:
+                if is_first:
+                    raise ConfigError("node.disks", str(refusal)) from None
+                warnings.append(f"A folder in node.disks is not used: {refusal}")
         if disk_list is self._process_disks:
             # The list may have been lost, so do not turn the data directory into a disk.
-            return StartupDisks(None, {}, tuple(warnings))
+            return StartupDisks(None, {}, tuple(warnings), tuple(notes))
         if not is_dry_run:
             disk_list = self._label_new_disks(disk_list)
             folders.update_disk_list(self._data_dir, lambda _: disk_list)
-        return StartupDisks(disk_list, self._probes, tuple(warnings))
+        return StartupDisks(disk_list, self._probes, tuple(warnings), tuple(notes))
+
+    def _describe_removed_disk(self, folder: str) -> str:
+        return (
+            f"{folder} is no longer a disk of {self._node}. Delete its entry from node.disks. To "
+            f"use it again instead, run `dynamo disk add {self._node} {folder}`."
+        )
 
     def _refuse_lost_directory(self, disk_list: DiskList) -> None:
         """Fail if the data directory may be unmounted, rather than generate new secrets."""
@@ -151,10 +163,6 @@ class _DiskDiscovery:
     def _admit_folder(self, disk_list: DiskList, folder: str, *, is_first: bool) -> ListedDisk:
         """Return a new disk for an entry of `node.disks`. Raises `OperationRefused`."""
         add_command = f"`dynamo disk add {self._node} {folder}`"
-        if folder in disk_list.seen:
-            raise OperationRefused(
-                "bad_folder", f"{folder} was a disk before. {add_command} makes it one again."
-            )
         if folder == str(self._data_dir):
             return make_disk(disk_list, folder, "", ())
         check_new_folder(folder, self._node, self._probes[folder])

@@ -101,7 +101,8 @@ def test_a_later_start_adds_only_a_mounted_directory_that_was_never_a_disk(
     (machine.root / "d").mkdir()
     found = machine.start("a", "b", "c", "d")
     assert summary(found) == {1: ("c", 3, ""), 2: ("b", 1, "")}
-    assert ["was a disk before" in w or "system's disk" in w for w in found.warnings] == [True] * 2
+    assert ["system's disk" in warning for warning in found.warnings] == [True]
+    assert [note.startswith(f"{old} is no longer a disk") for note in found.notes] == [True]
 
 
 def test_a_node_with_files_keeps_its_processes_as_disks(machine: Machine) -> None:
