@@ -18,6 +18,7 @@ from dynamo.config import Config
 from dynamo.config.cores import find_cpu_limited_cgroups
 from dynamo.config.first_start import Preparation, mark_undecided_access, prepare_secrets
 from dynamo.config.machine_check import is_foreign_address
+from dynamo.config.member_settings import member_directory
 from dynamo.config.verbatim import record_verbatim
 from dynamo.features.multicore.directory_marker import may_hold_only_replica
 from dynamo.http.spool import Spool
@@ -89,4 +90,8 @@ def open_data_directory(
         record_verbatim(config.node.data_dir, config.verbatim)
         mark_undecided_access(config)
     is_missed = may_hold_only_replica(config, host.host_directory if host else None)
-    return open_directory(config, reactor, on_damage, has_only_replicas=is_missed)
+    host_dir = host.host_directory if host else config.node.data_dir
+    neighbor_dirs = [member_directory(host_dir, index) for index in range(config.node.processes)]
+    return open_directory(
+        config, reactor, on_damage, has_only_replicas=is_missed, neighbor_dirs=neighbor_dirs
+    )

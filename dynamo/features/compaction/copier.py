@@ -49,7 +49,9 @@ class RowCopier:
     thread, until `has_scanned`. Call `finish` between commits, and in any case `close`.
     """
 
-    def __init__(self, engine: Engine, size: int, *, uses_spare: bool) -> None:
+    def __init__(
+        self, engine: Engine, size: int, *, uses_spare: bool, is_optional: bool = False
+    ) -> None:
         self._engine = engine
         self._changes = ChangedKeys()
         self._changed_rows: set[tuple[str, bytes]] = set()
@@ -58,7 +60,9 @@ class RowCopier:
         self._batch_count = 0
         self.total_rows = sum(map(engine.count, TABLES))
         self.copied_rows = 0
-        self._copy = engine.begin_copy(self._changes, size, uses_spare=uses_spare)
+        self._copy = engine.begin_copy(
+            self._changes, size, uses_spare=uses_spare, is_optional=is_optional
+        )
 
     @property
     def has_scanned(self) -> bool:

@@ -8,15 +8,15 @@ from pathlib import Path
 
 import attrs
 
-from dynamo.errors import Corrupt, StorageFull
+from dynamo.features.compaction.retries import Cause, Setback
 from dynamo.features.compaction.rules import FILE_SHARE_MIN, Usage
-from dynamo.features.compaction.task import CompactionError, StoreCompactor
+from dynamo.features.compaction.task import StoreCompactor
 from dynamo.kernel.background.snapshot_hold import HOLD_REASON, SnapshotHold
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.storage.disk.engine import Engine
-from dynamo.kernel.storage.disk.lmdb_copy import SPARE_FOLDER
+from dynamo.kernel.storage.disk.lmdb_locations import SPARE_FOLDER
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
-from dynamo.text.phrases import format_size
+from dynamo.text.phrases import format_names, format_size
 
 
 @attrs.frozen
@@ -34,17 +34,20 @@ class CompactionProblems:
         return f"The database of {host_of(self._member)} in {self._store_dir}"
 
     def problems(self) -> Iterator[Problem]:
+        if self._engine.spare_file or self._task.is_leaving:
+            yield self._describe_stay_in_spare()
+            return
+        if self._task.old_copies:
+            yield self._describe_old_copies()
         usage = self._task.usage
+        setback = self._task.setback
         gain_bytes = self._task.policy.gain_bytes
-        if usage is None:
+        is_blocked = usage is not None and self._task.choose_route(usage) is None
+        if setback is not None and not (is_blocked and setback.lacked_space):
+            yield self._describe_setback(usage, setback)
+        elif usage is None or not gain_bytes:
             return
-        if self._engine.spare_file:
-            yield self._describe_spare_file(usage)
-        elif not gain_bytes:
-            return
-        elif self._task.error is not None:
-            yield self._describe_failure(usage, gain_bytes, self._task.error)
-        elif self._task.choose_destination(usage) != "nowhere":
+        elif not is_blocked:
             yield Problem(
                 "compaction_pending",
                 "note",
@@ -54,7 +57,8 @@ class CompactionProblems:
                 "at a time, and keeps serving.",
             )
         elif (
-            gain_bytes > usage.capacity_bytes
+            setback is not None
+            or gain_bytes > usage.capacity_bytes
             or usage.free_page_bytes >= FILE_SHARE_MIN * usage.file_bytes
         ):
             yield self._describe_shortage(usage, gain_bytes)
@@ -70,9 +74,17 @@ class CompactionProblems:
         )
         if usage.spare_free_bytes is not None:
             impact += (
-                f" {self._store_dir / SPARE_FOLDER} has {format_size(usage.spare_free_bytes)} free."
+                f" {self._store_dir / SPARE_FOLDER} has {format_size(usage.spare_free_bytes)} for "
+                "it on another disk."
             )
-        remedies = [_suggest_freeing(usage)]
+        remedies = [_suggest_freeing(usage.needed_bytes - usage.available_bytes)]
+        if usage.spare_contents and not usage.fits_spare:
+            remedies.append(
+                Remedy(
+                    f"Other compactions have left {format_names(usage.spare_contents)}. Delete one "
+                    "only if no node and no snapshot has a store/data.mdb that links to it."
+                )
+            )
         if usage.can_return:
             remedies.insert(0, self._suggest_spare(usage))
         if usage.fits_spare and self._hold.is_active():
@@ -86,56 +98,87 @@ class CompactionProblems:
             tuple(remedies),
         )
 
-    def _describe_failure(self, usage: Usage, gain_bytes: int, error: CompactionError) -> Problem:
+    def _describe_setback(self, usage: Usage | None, setback: Setback) -> Problem:
         remedies = []
-        if error.kind is Corrupt:
+        if setback.cause is Cause.CORRUPTION:
             text = (
                 "Repair the corrupt rows. Restore or delete the files that remain damaged. If none "
                 f"is listed, create the file {self._store_dir / 'suspect'} and restart the node."
             )
             remedies.append(Remedy(text, "dynamo scrub"))
-        elif error.kind is StorageFull:
+        elif usage is not None and (setback.lacked_space or usage.spare_dir):
             remedies.append(self._suggest_spare(usage))
-        retry = Remedy("The node tries again within an hour, or at once after a restart.")
+        has_failed = setback.cause is not Cause.UPLOADS
+        delay = "an hour" if has_failed else "a day"
+        retry = Remedy(
+            f"The node tries again within {delay}, or at once if you hurry the task `compaction`."
+        )
+        gain_bytes = self._task.policy.gain_bytes
+        outcome = "has failed" if has_failed else "was abandoned"
         return Problem(
             "compaction_blocked",
-            "warn",
+            "warn" if has_failed else "note",
             self._member,
-            self._describe_gain(gain_bytes),
-            f"Its compaction has failed, and has changed nothing. {error.message}",
+            self._describe_gain(gain_bytes)
+            if gain_bytes
+            else f"{self._database} is not compacted.",
+            f"Its compaction {outcome}, and has changed nothing. {setback.message}",
             (*remedies, retry),
         )
 
-    def _describe_spare_file(self, usage: Usage) -> Problem:
-        impact = (
-            "The node copies it back by itself. Until then, keep that disk mounted, and include it "
-            "in any snapshot."
-        )
-        is_stuck = self._task.choose_destination(usage) == "nowhere" and not self._task.is_copying
-        if self._task.error is not None:
-            impact += f" The last attempt has failed. {self._task.error.message}"
+    def _describe_stay_in_spare(self) -> Problem:
+        usage = self._task.usage
+        impact = "The node copies it back by itself. Until then, that is its only database."
+        if self._task.setback is not None:
+            impact += f" The last attempt has failed. {self._task.setback.message}"
+        remedies = [Remedy("Keep the node running, and keep that directory and its disk.")]
+        if (
+            usage is not None
+            and not self._task.is_copying
+            and usage.needed_bytes > usage.free_bytes
+        ):
+            remedies.append(_suggest_freeing(usage.needed_bytes - usage.free_bytes))
+        place = self._engine.spare_file or self._store_dir / SPARE_FOLDER
+        # The hold for snapshots recognizes this problem by its code and severity.
         return Problem(
             "compaction_pending",
             "warn",
             self._member,
-            f"{self._database} is temporarily stored in {self._engine.spare_file}.",
+            f"{self._database} is temporarily stored in {place}.",
             impact,
-            (_suggest_freeing(usage),) if is_stuck else (),
+            tuple(remedies),
+        )
+
+    def _describe_old_copies(self) -> Problem:
+        folders = self._task.old_copies
+        return Problem(
+            "compaction_leftover",
+            "note",
+            self._member,
+            f"{self._database} has left a copy in {format_names(folders)}.",
+            "The node no longer uses it, and never deletes it. It holds the small files of that "
+            "time, including those that were deleted since.",
+            (
+                Remedy(
+                    f"Delete it on {host_of(self._member)}, unless you keep a snapshot or a copy "
+                    "of the data directory whose store/data.mdb links to it.",
+                    shlex.join(("rm", "-r", *folders)),
+                ),
+            ),
         )
 
     def _suggest_spare(self, usage: Usage) -> Remedy:
         link = shlex.quote(str(self._store_dir / SPARE_FOLDER))
         return Remedy(
             f"On {host_of(self._member)}, link a directory on another disk, which has "
-            f"{format_size(usage.needed_bytes)} free and which the node may write to. The node "
-            "compacts through it while it serves. Once the node has removed the link, you can "
-            "delete the directory.",
+            f"{format_size(usage.needed_bytes)} free and which the node may write to. It must not "
+            "be temporary, as /var/tmp is. The node moves its database there and back while it "
+            "serves. Keep the directory until the node has removed the link.",
             f"ln -sfn DIRECTORY {link}",
         )
 
 
-def _suggest_freeing(usage: Usage) -> Remedy:
-    missing_bytes = usage.needed_bytes - usage.available_bytes
+def _suggest_freeing(missing_bytes: int) -> Remedy:
     return Remedy(
         f"Free {format_size(missing_bytes)} on the database's disk, delete as many bytes of small "
         "files, or enlarge that disk."

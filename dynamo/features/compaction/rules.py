@@ -1,16 +1,20 @@
-"""When a compaction is worth its cost, and where the copy fits.
+"""When a compaction is worth its cost, and where the copy goes.
 
 The *gain* is the space that a compaction frees. It is worth the cost if it is a tenth of the file
 and a fifth of the disk's remaining capacity. On a disk with more space, half of the file must be
 free pages, and a day must have passed since the last compaction.
+
+Only a compaction that ends a shortage may take the space of uploads. Any other gives way to them.
 """
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from math import inf
 
 import attrs
 
+from dynamo.kernel.storage.disk.optional_copies import UPLOAD_ROOM_BYTES
 from dynamo.text.quantities import DAY_S
 
 GAIN_BYTES_MIN = 4 << 20
@@ -33,6 +37,19 @@ MARGIN_BYTES = 8 << 20
 """The space that must remain beside the copy."""
 
 
+class Route(Enum):
+    """Where a copy goes, and on which terms."""
+
+    OPTIONAL = auto()
+    """Beside the old file, until uploads need the space."""
+
+    URGENT = auto()
+    """Beside the old file, even into the reserve for deletes."""
+
+    TO_SPARE = auto()
+    FROM_SPARE = auto()
+
+
 @attrs.frozen
 class Usage:
     """A `dynamo.kernel.storage.disk.engine.StoreUsage`, with the disk's reserve for deletes."""
@@ -43,6 +60,8 @@ class Usage:
     free_bytes: int
     spare_free_bytes: int | None
     reserve_bytes: int
+    spare_dir: str = ""
+    spare_contents: tuple[str, ...] = ()
 
     @property
     def capacity_bytes(self) -> int:
@@ -63,11 +82,24 @@ class Usage:
         return self.copy_bytes + MARGIN_BYTES
 
     @property
+    def unused_bytes(self) -> int:
+        """The most that a compaction can free."""
+        return self.file_bytes - self.packed_bytes
+
+    @property
+    def is_short(self) -> bool:
+        """True if the disk is nearly full, and a compaction frees more than uploads have left."""
+        return self.capacity_bytes < min(self.reserve_bytes, self.unused_bytes)
+
+    @property
+    def optional_bytes(self) -> int:
+        """The space for a copy and its margin that does not have to give way at once."""
+        return max(self.capacity_bytes + MARGIN_BYTES - UPLOAD_ROOM_BYTES, 0)
+
+    @property
     def available_bytes(self) -> int:
-        """The space for the copy. Uploads fail while it uses the reserve, so it only does that if
-        it frees more than they have left."""
-        is_urgent = self.file_bytes - self.packed_bytes > self.capacity_bytes
-        return self.free_bytes if is_urgent else self.capacity_bytes
+        """The space for a copy and its margin on the store's disk."""
+        return self.free_bytes if self.is_short else self.optional_bytes
 
     @property
     def fits_home(self) -> bool:
@@ -81,6 +113,27 @@ class Usage:
     @property
     def fits_spare(self) -> bool:
         return self.can_return and self.needed_bytes <= (self.spare_free_bytes or 0)
+
+
+def choose_route(usage: Usage, *, is_away: bool, is_held: bool, lacked_space: bool) -> Route | None:
+    """Return the route of the next copy, or None if it fits nowhere.
+
+    `is_away` means that the store is in the spare directory. During a hold for snapshots it must
+    not go there, because a snapshot would lack it. `lacked_space` describes the last attempt.
+    """
+    if is_away:
+        return Route.FROM_SPARE if usage.needed_bytes <= usage.free_bytes else None
+    if (lacked_space or not usage.fits_home) and usage.fits_spare and not is_held:
+        return Route.TO_SPARE
+    if not usage.fits_home:
+        return None
+    is_in_the_way = lacked_space or usage.needed_bytes > usage.optional_bytes
+    return Route.URGENT if usage.is_short and is_in_the_way else Route.OPTIONAL
+
+
+def must_give_way(free_bytes: int, reserve_bytes: int) -> bool:
+    """Return True if uploads need the space of an optional copy."""
+    return free_bytes - reserve_bytes < UPLOAD_ROOM_BYTES
 
 
 @attrs.define

@@ -30,13 +30,17 @@ class CompactionTurns:
 
     async def claim(self) -> bool:
         """Return True if this member may compact until `release`."""
-        self._health.compaction = "active"
+        self.announce()
         members = await self._list_compacting_members()
         now = self._clock.seconds()
         if not members & self._awaited:
             self._awaited_since = now
         self._awaited = members
         return not members or now >= self._awaited_since + WAIT_MAX_S
+
+    def announce(self) -> None:
+        """Keep the other members from beginning until `release`, without waiting for them."""
+        self._health.compaction = "active"
 
     def release(self, *, is_waiting: bool) -> None:
         self._health.compaction = "waiting" if is_waiting else ""

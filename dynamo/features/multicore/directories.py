@@ -75,7 +75,9 @@ def delete(folder: Path) -> Path | None:
     for path in (folder / part for part in _PARTS):
         if is_dir(path):
             for child in path.iterdir():
-                shutil.rmtree(child) if is_dir(child) else child.unlink()
+                # A link, such as `store/spare`, leads to data that may belong to others.
+                is_folder = not child.is_symlink() and is_dir(child)
+                shutil.rmtree(child) if is_folder else child.unlink()
             with suppress(OSError):  # It may be a symlink or a mount point.
                 path.rmdir()
         else:

@@ -26,6 +26,7 @@ PER_PROCESS_CODES = frozenset(
         "chunks_unclaimed",
         "compaction_pending",
         "compaction_blocked",
+        "compaction_leftover",
         "files_set_aside",
         "fragments_orphaned",
         "gossip_flooded",

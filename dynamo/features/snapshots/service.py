@@ -13,11 +13,15 @@ from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.wire.peer_messages import BucketMerge, BucketRead
-from dynamo.kernel.wire.protocol import SNAPSHOT_HOLDS
+from dynamo.kernel.wire.protocol import RELEASE_0_12, SNAPSHOT_HOLDS
+from dynamo.ops.health.messages import HealthRead
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.phrases import format_names, format_seconds
 
 CONFIRM_TIMEOUT_S = 4.0
+
+IN_SPARE_PROBLEM = ("compaction_pending", "warn")
+"""How every release with a spare directory reports that its database is there."""
 
 
 @attrs.frozen
@@ -29,7 +33,8 @@ class SnapshotHoldService:
     async def hold(self, seconds: int) -> int:
         """Hold for at least `seconds`, and return the end in Unix milliseconds.
 
-        Raises `DynamoError` unless every running member has stored the hold.
+        Raises `DynamoError` unless every running member has stored the hold, and has its database
+        on its own disk.
         """
         coordinator = self._kernel.coordinator
         coordinator.replicas.require_joined()
@@ -42,7 +47,10 @@ class SnapshotHoldService:
             return current if hold.seconds_until(decode_hold(current)) > seconds else properties
 
         await coordinator.buckets.create_or_update(HOLD_ENTRY, properties, change=True, edit=extend)
-        return await self._confirm(until_ms)
+        confirmed_ms = await self._confirm(until_ms)
+        # This comes second, because a database may still leave until its member has the hold.
+        await self._require_databases_home()
+        return confirmed_ms
 
     async def release(self) -> bool:
         """End the hold. Return False if there was none, or it had expired."""
@@ -97,10 +105,34 @@ class SnapshotHoldService:
             name: decode_hold(reply.buckets[0].properties) for name, reply in replies.items()
         }
         if unconfirmed := [name for name in names if ends_ms.get(name, 0) < until_ms]:
-            error = NotReady(
-                f"{format_names(unconfirmed)} did not confirm the hold, so take no snapshots yet. "
-                "Try again. If this persists, run `dynamo doctor`."
-            )
-            error.code = "hold_unconfirmed"  # This node is ready, so clients need no other one.
-            raise error
+            raise _describe_silence(unconfirmed)
         return min(ends_ms.values())
+
+    async def _require_databases_home(self) -> None:
+        """Raise `NotReady` if a database is in a spare directory, which a snapshot lacks."""
+        view = self._kernel.cluster.view
+        names = [n for n in self._list_running() if view.protocol.version_of(n) >= RELEASE_0_12]
+        clock = self._kernel.env.reactor
+        replies, _ = await query_members(view, clock, names, HealthRead(), CONFIRM_TIMEOUT_S)
+        for reply in replies.values():
+            for problem, _ in reply.problems:
+                if (problem.code, problem.severity) == IN_SPARE_PROBLEM:
+                    raise _make_refusal(
+                        f"{problem.says} A snapshot would lack it, so take no snapshots yet. Try "
+                        "again when it is back. If this persists, run `dynamo doctor`."
+                    )
+        if silent_names := [name for name in names if name not in replies]:
+            raise _describe_silence(silent_names)
+
+
+def _describe_silence(names: list[str]) -> NotReady:
+    return _make_refusal(
+        f"{format_names(names)} did not confirm the hold, so take no snapshots yet. Try again. If "
+        "this persists, run `dynamo doctor`."
+    )
+
+
+def _make_refusal(message: str) -> NotReady:
+    error = NotReady(message)
+    error.code = "hold_unconfirmed"  # This node is ready, so clients need no other one.
+    return error

@@ -31,6 +31,7 @@ from dynamo.ops.problems.examiner import CHECK_INTERVAL_S, HealthSnapshotter, me
 from dynamo.ops.problems.notices import problem_ended, problem_started_notice
 from dynamo.ops.problems.rules.cluster_rules import find_problems, serving_problems, urgency_key
 from dynamo.ops.problems.rules.disk_rules import disk_problems
+from dynamo.ops.problems.rules.restart_advice import remove_restart_advice
 from dynamo.ops.problems.rules.snapshot import (
     WORSE_FORMS,
     HealthSnapshot,
@@ -132,6 +133,8 @@ class SelfCheck(MemberHealthProvider):
         if problems is None:
             problems = [*self._collect_problems(self._serving_checks()), *feature_problems]
         problems = sorted([*problems, *self._describe_failed_checks()], key=urgency_key)
+        if self.kernel.storage.engine.spare_file:
+            problems = list(map(remove_restart_advice, problems))
         keys = [(problem.code, problem.about) for problem in problems]
         now = (self.kernel.env.wall_clock(), self.clock.seconds())
         self._first_seen = {key: self._first_seen.get(key, now) for key in keys}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from dynamo.errors import StorageFault, StorageFull
@@ -32,6 +33,7 @@ class SimEngine(DriveReadHandle):
     """
 
     spare_file = ""
+    has_spare_copies = False
 
     def __init__(
         self,
@@ -83,12 +85,22 @@ class SimEngine(DriveReadHandle):
 
     def measure_usage(self) -> StoreUsage:
         used_bytes = self._store.bytes_used()
-        free_bytes = self._free_space()
-        free_bytes = RESERVE_BYTES + (AMPLE_BYTES if free_bytes is None else max(free_bytes, 0))
-        return StoreUsage(self.bytes_used(), used_bytes, used_bytes, free_bytes)
+        return StoreUsage(self.bytes_used(), used_bytes, used_bytes, self.measure_free_bytes())
 
-    def begin_copy(self, changes: ChangedKeys, size: int, *, uses_spare: bool) -> MemoryCopy:
-        self._copy = MemoryCopy(self._store, changes)
+    def measure_free_bytes(self) -> int:
+        free_bytes = self._free_space()
+        return RESERVE_BYTES + (AMPLE_BYTES if free_bytes is None else max(free_bytes, 0))
+
+    def remove_unfinished_copies(self) -> tuple[str, ...]:
+        return ()
+
+    def begin_copy(
+        self, changes: ChangedKeys, size: int, *, uses_spare: bool, is_optional: bool
+    ) -> MemoryCopy:
+        spare_file = "/spare/data.mdb" if uses_spare else ""
+        self._copy = MemoryCopy(
+            self._store, changes, partial(setattr, self, "spare_file", spare_file)
+        )
         return self._copy
 
     def close(self) -> None:
@@ -158,7 +170,10 @@ class SimEngine(DriveReadHandle):
 class MemoryCopy:
     """A `StoreCopy`. Its tables replace those of the store, so a wrong copy shows as lost data."""
 
-    def __init__(self, store: MemoryStore, changes: ChangedKeys) -> None:
+    def __init__(
+        self, store: MemoryStore, changes: ChangedKeys, on_install: Callable[[], None]
+    ) -> None:
+        self._on_install = on_install
         self.changes: ChangedKeys | None = changes
         self._store = store
         self._tables = MemoryStore().tables
@@ -183,6 +198,7 @@ class MemoryCopy:
         self._store.tables.update(self._tables)
         self._store.unused_bytes = 0
         self._store.compactions += 1
+        self._on_install()
 
     def close(self) -> None:
         self.changes = None

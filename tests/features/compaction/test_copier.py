@@ -5,7 +5,6 @@ import os
 import shutil
 from contextlib import closing, suppress
 from itertools import count
-from pathlib import Path
 from random import Random
 
 import lmdb
@@ -16,51 +15,15 @@ from dynamo.features.compaction import copier as copier_module
 from dynamo.features.compaction.copier import RowCopier
 from dynamo.kernel.storage.directory.identity import detect_copied_directory
 from dynamo.kernel.storage.disk import changed_rows, lmdb_copy
-from dynamo.kernel.storage.disk.engine import TABLES
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
-from dynamo.kernel.storage.row_codec import BODY
-from dynamo.kernel.storage.salvage.inspection import inspect_data_file
-from tests.support.compaction import compact, list_deleted_open_files
-
-STORE_FILES = ["data.mdb", "lock.mdb", "owner.lock"]
-
-
-@pytest.fixture
-def store(tmp_path):
-    return tmp_path / "node" / "store"
-
-
-@pytest.fixture
-def engine(store):
-    """A store of 4 MB, from which three quarters of the rows were deleted."""
-    with closing(LmdbEngine(store)) as engine:
-        write(engine, {("bodies", b"%03d" % n): bytes([n]) * 20_000 for n in range(200)})
-        write(engine, {("bodies", b"%03d" % n): None for n in range(200) if n % 4})
-        yield engine
-
-
-def write(engine, rows):
-    def job(txn):
-        for (table, key), value in rows.items():
-            if value is None:
-                txn.delete(table, key)
-            else:
-                txn.put(table, key, BODY.seal(key, value) if table == "bodies" else value)
-
-    assert engine.commit([job]) == [None]
-
-
-def read_all(engine):
-    view = engine.view()
-    return {table: list(view.scan(table, b"")) for table in TABLES}
-
-
-def read_directory(store):
-    """Return the commit number and the rows with which a node would start."""
-    assert inspect_data_file(str(store / "data.mdb"), is_suspect=True).damage == ""
-    with closing(LmdbEngine(store)) as engine:
-        assert sorted(os.listdir(store)) in (STORE_FILES, [*STORE_FILES, "spare"])
-        return engine.commit_number(), read_all(engine)
+from tests.support.compaction import (
+    STORE_FILES,
+    compact,
+    list_deleted_open_files,
+    read_all,
+    read_directory,
+    write,
+)
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -209,31 +172,6 @@ def test_no_commit_succeeds_before_the_new_name_is_durable(engine, monkeypatch):
         (outcome,) = engine.commit([lambda txn: txn.put("refs", b"a", b"")])
     assert isinstance(outcome, StorageFault)
     write(engine, {("refs", b"a"): b""})
-
-
-def test_a_store_that_stops_in_the_spare_directory_starts_there_and_returns(
-    engine, store, tmp_path
-):
-    (tmp_path / "spare").mkdir()
-    (store / "spare").symlink_to(tmp_path / "spare")
-    rows = read_all(engine)
-    compact(engine, uses_spare=True)
-    engine.close()
-    with closing(LmdbEngine(store)) as restarted:
-        spare_file = Path(restarted.spare_file)
-        assert spare_file.parents[1] == (tmp_path / "spare").resolve()
-        compact(restarted)
-        assert (restarted.spare_file, read_all(restarted)) == ("", rows)
-    assert sorted(os.listdir(store)) == STORE_FILES
-    assert spare_file.exists(), "a snapshot may link to it"
-
-
-def test_a_spare_directory_in_memory_is_refused(engine, store, monkeypatch):
-    (store / "spare").mkdir()
-    types = {"spare": lmdb_copy.TMPFS}
-    monkeypatch.setattr(lmdb_copy, "file_system_type", lambda path: types.get(Path(path).name))
-    with pytest.raises(StorageFault, match="is in memory"):
-        compact(engine, uses_spare=True)
 
 
 def test_the_link_of_an_operator_stays(engine, store, tmp_path):

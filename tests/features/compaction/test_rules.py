@@ -4,7 +4,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.features.compaction.rules import SETTLE_S, CompactionPolicy, Usage
+from dynamo.features.compaction.rules import (
+    SETTLE_S,
+    CompactionPolicy,
+    Route,
+    Usage,
+    choose_route,
+    must_give_way,
+)
 from dynamo.text.quantities import DAY_S
 
 MIB = 1 << 20
@@ -95,3 +102,62 @@ def test_a_disk_with_ample_space_is_compacted_once_a_day_unless_hurried():
 )
 def test_a_copy_uses_the_reserve_only_if_urgent_and_must_be_able_to_return(usage, fits):
     assert (usage.fits_home, usage.fits_spare) == fits
+
+
+@pytest.mark.parametrize(
+    ("usage", "is_short"),
+    [
+        (usage_of(500, 32, RESERVE - 0.01), True),
+        (usage_of(500, 32, RESERVE), False),
+        (usage_of(52.01, 32, 20), True),
+        (usage_of(52, 32, 20), False),
+        (usage_of(52.01, 52, 20, packed=32), True),
+        (usage_of(32, 32, -10), False),
+    ],
+)
+def test_a_shortage_is_a_nearly_full_disk_whose_capacity_a_compaction_doubles(usage, is_short):
+    assert usage.is_short is is_short
+
+
+# A copy of 32 MiB takes 33 MiB. It needs 8 MiB beside it, or 12 MiB if it is optional.
+@pytest.mark.parametrize(
+    ("usage", "circumstances", "route"),
+    [
+        (usage_of(50, 32, 45), "", Route.OPTIONAL),
+        (usage_of(50, 32, 44.99), "", None),
+        (usage_of(500, 32, 45), "", Route.OPTIONAL),
+        (usage_of(500, 32, 44.99), "", Route.URGENT),
+        (usage_of(500, 32, -23), "", Route.URGENT),
+        (usage_of(500, 32, -23.01), "", None),
+        (usage_of(500, 96, 100), "", None),
+        (usage_of(500, 32, 45), "lacked_space", Route.URGENT),
+        (usage_of(500, 32, 100), "lacked_space", Route.OPTIONAL),
+        (usage_of(50, 32, 45, spare=41), "", Route.OPTIONAL),
+        (usage_of(50, 32, 45, spare=41), "lacked_space", Route.TO_SPARE),
+        (usage_of(50, 32, 45, spare=41), "lacked_space is_held", Route.OPTIONAL),
+        (usage_of(50, 32, 20, spare=41), "", Route.TO_SPARE),
+        (usage_of(50, 32, 20, spare=40), "", None),
+        (usage_of(50, 32, 20, spare=41), "is_held", None),
+        (usage_of(41, 32, -RESERVE, spare=41), "", Route.TO_SPARE),
+        (usage_of(40.99, 32, -RESERVE, spare=41), "", None),
+        (usage_of(32, 32, -23), "is_away is_held lacked_space", Route.FROM_SPARE),
+        (usage_of(32, 32, -23.01, spare=500), "is_away", None),
+    ],
+)
+def test_the_route_of_a_copy(usage, circumstances, route):
+    flags = {name: name in circumstances for name in ("is_away", "is_held", "lacked_space")}
+    assert choose_route(usage, **flags) is route
+
+
+def test_an_optional_copy_gives_way_before_a_chunk_is_refused():
+    assert must_give_way((RESERVE + 12) * MIB - 1, RESERVE * MIB)
+    assert not must_give_way((RESERVE + 12) * MIB, RESERVE * MIB)
+
+
+@given(st.integers(1, 500), st.integers(0, 500), st.integers(-RESERVE, 600), st.booleans())
+def test_a_copy_leaves_uploads_their_room_unless_it_ends_a_shortage(used, unused, capacity, lacked):
+    usage = usage_of(used + unused, used, capacity)
+    route = choose_route(usage, is_away=False, is_held=False, lacked_space=lacked)
+    if route is not None and must_give_way(usage.free_bytes - usage.copy_bytes, RESERVE * MIB):
+        assert route is Route.URGENT
+        assert capacity < RESERVE

@@ -7,7 +7,7 @@ be unmounted and the operator must decide. A corrupt part is repaired automatica
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
@@ -42,6 +42,7 @@ from dynamo.kernel.storage.disk.label import (
     read_label,
     read_members,
 )
+from dynamo.kernel.storage.disk.lmdb_locations import find_unreachable_target
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, LOCK_FILE
 from dynamo.kernel.storage.disk.quarantine import QUARANTINE, UNCLAIMED
 from dynamo.kernel.storage.disk.reserve import SpaceReserve
@@ -88,12 +89,13 @@ def open_directory(
     on_damage: Callable[[str], object] = lambda reason: None,
     *,
     has_only_replicas: bool = False,
+    neighbor_dirs: Sequence[Path] = (),
 ) -> LocalDisk:
     """Open the node's storage. Raise `DynamoError` or `OSError` if the node must not start.
 
     If corruption is found later, `on_damage(reason)` is called from any thread, and the next start
     repairs the store. `has_only_replicas` means that the directory is known to have held the only
-    replicas of some files.
+    replicas of some files. `neighbor_dirs` is passed to `LocalDisk`.
     """
     opener = _DirectoryOpener(config, Random(os.urandom(32)), has_only_replicas)
     opener.prepare()
@@ -103,10 +105,10 @@ def open_directory(
         on_damage(reason)
 
     try:
-        disk = LocalDisk(config.node.data_dir, reactor, handle_damage)
+        disk = LocalDisk(config.node.data_dir, reactor, handle_damage, neighbor_dirs)
     except Corrupt:
         opener.prepare("LMDB refuses to open it")
-        disk = LocalDisk(config.node.data_dir, reactor, handle_damage)
+        disk = LocalDisk(config.node.data_dir, reactor, handle_damage, neighbor_dirs)
     opener.write_new_run_id(disk)
     return disk
 
@@ -187,6 +189,13 @@ class _DirectoryOpener:
         return has_store
 
     def check_store(self, damage: str = "", *, is_suspect: bool = False) -> None:
+        if target := find_unreachable_target(self.store_dir / DATA_FILE):
+            self._refuse_start(
+                f"{self.store_dir / DATA_FILE} links to {target}, which is missing or unreadable. "
+                "That file is this node's database, as during a compaction through a spare "
+                "directory. Mount its disk, or move it back.",
+                "that file is lost",
+            )
         self.inspection = inspect_data_file(
             path := str(self.store_dir / DATA_FILE), is_suspect=is_suspect
         )
@@ -344,7 +353,10 @@ class _DirectoryOpener:
             elif label is not None:
                 self.is_same_state = label.run == inspection.read_fact(RUN_ID_KEY).decode() != ""
             return
-        if not (exists(data_file) and data_file.stat().st_size) and not self._has_had_store():
+        is_empty = not find_unreachable_target(data_file) and not (
+            exists(data_file) and data_file.stat().st_size
+        )
+        if is_empty and not self._has_had_store():
             log.warn("{file} is empty. This node starts with a new store.", file=data_file)
             return  # Most likely the very first start was interrupted.
         log.error(

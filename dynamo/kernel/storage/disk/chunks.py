@@ -45,6 +45,7 @@ from dynamo.kernel.storage.disk.files import (
     suggest_remedy,
     write_file,
 )
+from dynamo.kernel.storage.disk.optional_copies import OptionalCopies
 from dynamo.kernel.storage.disk.path_checks import DirectoryRestorer
 from dynamo.kernel.storage.disk.quarantine import QUARANTINE, UNCLAIMED
 from dynamo.kernel.storage.disk.staging import StagedChunk, StagingArea
@@ -207,6 +208,7 @@ class FileChunks:
 
     Opening it deletes leftover temporary files. Writes leave `reserve_bytes` free, so that records
     can still be deleted. With `warm`, small cached ranges are read without a thread switch.
+    With `optional_copies`, a write waits for the space of a compaction that gives way.
     """
 
     def __init__(
@@ -216,10 +218,12 @@ class FileChunks:
         *,
         reserve_bytes: int = 0,
         warm: WarmChunkReader | None = None,
+        optional_copies: OptionalCopies | None = None,
     ) -> None:
         self._directory = os.path.abspath(os.fspath(directory))
         self._run = run
         self._warm_chunks = warm
+        self._optional_copies = optional_copies
         self._reserve_bytes = reserve_bytes
         self._temp_dir = os.path.join(self._directory, "tmp")
         self._directories = ChunkDirectoryTree(self._directory)
@@ -279,7 +283,11 @@ class FileChunks:
             # The data is still in the CPU cache here. A thread would need the GIL for each block.
             new_chunk = _NewChunk(digest, data, chunk_files.compute_block_checksums(digest, data))
             stage = partial(self._write, new_chunk, is_verified, uses_reserve, defers_sync)
-            if chunk := await self._run(stage):
+            if self._optional_copies is None:
+                chunk = await self._run(stage)
+            else:
+                chunk = await self._optional_copies.run_write(self._run, stage)
+            if chunk:
                 # The flush queues behind the waiting writes, so that it covers them too.
                 await self._run(partial(self._flush, chunk))
 
@@ -386,7 +394,12 @@ class FileChunks:
         return ChunkSize()
 
     def _write(
-        self, new_chunk: _NewChunk, is_verified: bool, uses_reserve: bool, defers_sync: bool
+        self,
+        new_chunk: _NewChunk,
+        is_verified: bool,
+        uses_reserve: bool,
+        defers_sync: bool,
+        may_wait: bool = False,
     ) -> StagedChunk | None:
         """Stage a chunk unless it is stored. Return it if the writer must wait for its flush."""
         digest, data, _ = new_chunk
@@ -403,14 +416,16 @@ class FileChunks:
             elif _is_intact(path, digest):
                 self.sync([digest])
                 return None
-            chunk = chunk or self._stage(new_chunk, uses_reserve, replaced_bytes or 0)
+            chunk = chunk or self._stage(new_chunk, uses_reserve, replaced_bytes or 0, may_wait)
         if not defers_sync or replaced_bytes is not None or chunk.is_synced or staging.is_failing:
             return chunk
         if staging.is_full:
             self._flush(chunk)
         return None
 
-    def _stage(self, new_chunk: _NewChunk, uses_reserve: bool, replaced_bytes: int) -> StagedChunk:
+    def _stage(
+        self, new_chunk: _NewChunk, uses_reserve: bool, replaced_bytes: int, may_wait: bool
+    ) -> StagedChunk:
         """Write a temporary file. The `replaced_bytes` of a bad copy count as free space."""
         digest, data, checksums = new_chunk
         compressed_data = chunk_files.compress(digest, data) if self._is_compressing else None
@@ -424,6 +439,8 @@ class FileChunks:
 
         def write() -> None:
             free_bytes = self.free_bytes(uses_reserve=uses_reserve) if self._reserve_bytes else None
+            if free_bytes is not None and may_wait and self._optional_copies is not None:
+                self._optional_copies.check_space(self._directory, free_bytes - chunk.size)
             if free_bytes is not None and free_bytes + replaced_bytes < chunk.size:
                 raise StorageFull
             write_file(path, file_content, sync=chunk.is_synced)

@@ -6,7 +6,7 @@ Real nodes use `LocalDisk`; the simulator injects its own `Disk`.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -29,6 +29,8 @@ from dynamo.kernel.storage.disk.files import (
 from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.storage.disk.label import ChunkDirectoryLabel, write_label
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine, ProcessLimitReached
+from dynamo.kernel.storage.disk.lmdb_locations import COPY_FOLDER
+from dynamo.kernel.storage.disk.optional_copies import OptionalCopies
 from dynamo.kernel.storage.disk.preloader import Preloader
 from dynamo.kernel.storage.disk.quarantine import find_quarantined_data
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
@@ -103,7 +105,8 @@ def _force_write(txn: Transaction) -> None:
 class LocalDisk:
     """The data directory `data_dir`, with LMDB in `store/` and chunk files in `chunks/`.
 
-    `on_damage` is passed to `LmdbEngine`.
+    `on_damage` is passed to `LmdbEngine`. `neighbor_dirs` are the data directories of the host's
+    processes, which may share this disk.
     """
 
     def __init__(
@@ -111,6 +114,7 @@ class LocalDisk:
         data_dir: str | os.PathLike[str],
         reactor: INodeReactor,
         on_damage: Callable[[str], object] = lambda reason: None,
+        neighbor_dirs: Sequence[Path] = (),
     ) -> None:
         self._data_dir = os.fspath(data_dir)
         make_private_directory(self._data_dir)
@@ -133,11 +137,13 @@ class LocalDisk:
         self.health.quarantined = find_quarantined_data(self._data_dir)
         self._current_label: Callable[[], tuple[ChunkDirectoryLabel, bytes]] | None = None
         self._restore_count = 0
+        neighbor_copies = [path / "store" / COPY_FOLDER for path in neighbor_dirs]
         self.chunks = FileChunks(
             os.path.join(data_dir, "chunks"),
             self.health.guard("chunks", self._chunk_threads.run, CHUNK_THREADS),
             reserve_bytes=RESERVE_BYTES,
             warm=WarmChunkReader(reactor.seconds),
+            optional_copies=OptionalCopies([self.engine.copy_dir, *neighbor_copies], reactor),
         )
         for name, sync_times in (
             ("store", self.engine.sync_times),

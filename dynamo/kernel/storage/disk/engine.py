@@ -96,6 +96,12 @@ class StoreUsage(NamedTuple):
     spare_free_bytes: int | None = None
     """The free space of the spare directory, or None if the operator has provided none."""
 
+    spare_dir: str = ""
+    """The path of the spare directory, without links."""
+
+    spare_contents: tuple[str, ...] = ()
+    """The copies of any store that are in the spare directory."""
+
 
 class View(Protocol):
     """A consistent snapshot of the last commit."""
@@ -168,6 +174,10 @@ class Engine(Protocol):
     @property
     def spare_file(self) -> str:
         """The path of the store's file while it is in the spare directory, otherwise ""."""
+
+    @property
+    def has_spare_copies(self) -> bool:
+        """True if a copy of this store may be left in a spare directory."""
 
     @property
     def is_reserve_low(self) -> bool:
@@ -243,10 +253,22 @@ class Engine(Protocol):
     def measure_usage(self) -> StoreUsage:
         """Return the use of the file and its disk. Reads some pages. Thread-safe."""
 
-    def begin_copy(self, changes: ChangedKeys, size: int, *, uses_spare: bool) -> StoreCopy:
+    def measure_free_bytes(self) -> int:
+        """Return `StoreUsage.free_bytes` alone. Thread-safe."""
+
+    def remove_unfinished_copies(self) -> tuple[str, ...]:
+        """Delete this store's unfinished copies in spare directories, and return the others.
+
+        Call this in any thread, while the store is on its own disk and is not being copied.
+        """
+
+    def begin_copy(
+        self, changes: ChangedKeys, size: int, *, uses_spare: bool, is_optional: bool
+    ) -> StoreCopy:
         """Create an empty copy with `size` bytes allocated. Call this between commits.
 
-        Later commits report their writes to `changes`, until the copy is closed.
+        Later commits report their writes to `changes`, until the copy is closed. Uploads wait for
+        the space of an optional copy (`dynamo.kernel.storage.disk.optional_copies`).
         """
 
     def close(self) -> None: ...

@@ -40,8 +40,9 @@ from dynamo.kernel.storage.disk.files import (
     read_file_size_limit,
     suggest_remedy,
 )
-from dynamo.kernel.storage.disk.lmdb_copy import FileLocations, LmdbCopy
+from dynamo.kernel.storage.disk.lmdb_copy import LmdbCopy
 from dynamo.kernel.storage.disk.lmdb_device import UncachedDeviceView
+from dynamo.kernel.storage.disk.lmdb_locations import FileLocations
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, OpenFile, choose_map_bytes, open_file
 from dynamo.kernel.storage.disk.lmdb_pages import PAGE_HEADER_BYTES
 from dynamo.kernel.storage.disk.lmdb_transaction import (
@@ -97,7 +98,8 @@ class LmdbEngine:
         on_damage: Callable[[str], object] = lambda reason: None,
     ) -> None:
         self._path = os.fspath(path)
-        self._reserve_bytes = reserve_bytes
+        self.reserve_bytes = reserve_bytes
+        self.preallocated_bytes = preallocated_bytes
         self._on_damage = on_damage
         self.sync_times = SyncLatencyTracker()
         os.makedirs(self._path, exist_ok=True)
@@ -105,6 +107,7 @@ class LmdbEngine:
         data_file = os.path.join(self._path, DATA_FILE)
         self._reserve = SpaceReserve(data_file, preallocated_bytes, reserve_bytes)
         self._locations = FileLocations(self._path)
+        self.copy_dir = self._locations.copy_dir
         try:
             self._locations.remove_unfinished_copy()
             self._map_bytes = map_bytes or choose_map_bytes(self._path)
@@ -126,6 +129,8 @@ class LmdbEngine:
         self._views: list[weakref.ref[LmdbView]] = []
         self._changes: RowBeforeImages | None = None
         self._copy: LmdbCopy | None = None
+        self._home_stat = self._data.pages.stat()
+        """The file before the last compaction, whose permissions a round trip must keep."""
         self._rename_lock = threading.Lock()
         self._estimator = PackedSizeEstimator()
         self._closed = self._needs_reopen = self._needs_rename_sync = False
@@ -136,6 +141,10 @@ class LmdbEngine:
     @property
     def spare_file(self) -> str:
         return self._locations.spare_file
+
+    @property
+    def has_spare_copies(self) -> bool:
+        return bool(self._locations.spare_copies.folders)
 
     def view(self) -> LmdbView:
         return self._track_view(self._open_view(self._data, LmdbView))
@@ -249,19 +258,33 @@ class LmdbEngine:
             with self._read_transaction() as (data, txn):
                 used_bytes = measure_used_bytes(data, txn)
                 packed_bytes = self._estimator.estimate(data, txn)
-            return StoreUsage(
-                self._used_bytes, used_bytes, packed_bytes, *self._locations.measure_free_space()
-            )
+            free_bytes = self.measure_free_bytes()
+            spare = self._locations.measure_spare()
+            return StoreUsage(self._used_bytes, used_bytes, packed_bytes, free_bytes, *spare)
         except OSError as error:
             raise StorageFault(f"The store cannot be read: {error}.") from error
 
-    def begin_copy(self, changes: ChangedKeys, size: int, *, uses_spare: bool) -> LmdbCopy:
-        self.check()
+    def measure_free_bytes(self) -> int:
+        try:
+            return self._locations.measure_free_bytes()
+        except OSError as error:
+            raise StorageFault(f"The store's disk cannot be measured: {error}.") from error
+
+    def remove_unfinished_copies(self) -> tuple[str, ...]:
+        return self._locations.spare_copies.remove_unfinished()
+
+    def begin_copy(
+        self, changes: ChangedKeys, size: int, *, uses_spare: bool, is_optional: bool
+    ) -> LmdbCopy:
+        self._check_replaceable()
         with self._read_transaction() as (_, txn):
             catalog = {bytes(name): bytes(tree) for name, tree in txn.cursor()}
-        copy = self._copy = LmdbCopy(self, self._locations, changes, self._map_bytes)
+        if not self.spare_file:
+            self._home_stat = self._data.pages.stat()
+        copy = LmdbCopy(self, self._locations, changes, self._map_bytes, self._home_stat)
+        self._copy = copy
         try:
-            copy.create(catalog, size, uses_spare=uses_spare)
+            copy.create(catalog, size, uses_spare=uses_spare, is_optional=is_optional)
         except StorageFault:
             copy.close()
             raise
@@ -269,10 +292,11 @@ class LmdbEngine:
 
     def switch_file(self, data: OpenFile, rename: Callable[[], None]) -> OpenFile:
         """Continue with a copy, which `rename` puts at the store's path. Return the old file."""
-        self.check()
+        self._check_replaceable()
         if self._needs_reopen:  # The old file may hold a commit that was reported as failed.
             raise StorageFault("The store cannot be written.")
-        new_file = PathReplacementDetector(self._file.path, data.pages.stat())
+        file_stat = data.pages.stat()
+        new_file = PathReplacementDetector(self._file.path, file_stat)
         with self._rename_lock:
             rename()
             old_data, self._data, self._file = self._data, data, new_file
@@ -280,7 +304,7 @@ class LmdbEngine:
         self.last_commit = self._commit_number = data.env.info()["last_txnid"]
         self._max_file_bytes = 0
         self._used_bytes = self._file_bytes()
-        self._reserve.forget_allocation()
+        self._reserve.adopt_file(self._used_bytes, file_stat.st_blocks * 512)
         return old_data
 
     def sync_rename(self) -> None:
@@ -291,8 +315,22 @@ class LmdbEngine:
 
     def check(self) -> None:
         """Raise `StorageFault` if the data file was moved, replaced or truncated."""
+        self._check_size(self._file.check().st_size)
+
+    def _check_replaceable(self) -> None:
+        """Raise `StorageFault` unless a copy of the open file may take the data file's name."""
+        try:
+            if self.spare_file:
+                self._locations.check_way_back()
+                self._check_size(self._data.pages.stat().st_size)
+            else:
+                self.check()
+        except OSError as error:
+            raise StorageFault(f"The store cannot be read: {error}.") from error
+
+    def _check_size(self, size: int) -> None:
         max_size = self._max_file_bytes
-        self._max_file_bytes = size = self._file.check().st_size
+        self._max_file_bytes = size
         if size < max_size:
             self._max_file_bytes = max_size
             raise self._report_damage(f"it has shrunk from {max_size} to {size} bytes")
@@ -309,7 +347,7 @@ class LmdbEngine:
             self._reserve.replenish(self._used_bytes)
             with self._data.env.begin() as txn:
                 available_bytes = self._available_bytes(txn)
-                self.is_reserve_low = available_bytes < -self._reserve_bytes // 2
+                self.is_reserve_low = available_bytes < -self.reserve_bytes // 2
                 if self._is_map_full() and available_bytes < 1 << 20:
                     raise self._full_error()
         except (lmdb.Error, OSError) as error:
@@ -424,7 +462,7 @@ class LmdbEngine:
         """
         self._reserve.extend_allocation(self._used_bytes)
         free_bytes = (
-            min(bytes_free(self._path), self._map_bytes - self._used_bytes) - self._reserve_bytes
+            min(bytes_free(self._path), self._map_bytes - self._used_bytes) - self.reserve_bytes
         )
         if free_bytes >= AMPLE_BYTES:
             return free_bytes
@@ -433,7 +471,7 @@ class LmdbEngine:
     def _is_map_full(self) -> bool:
         """Return True if the map size, rather than the disk, limits the store."""
         map_free_bytes = self._map_bytes - self._max_file_bytes
-        return map_free_bytes < self._reserve_bytes + (8 << 20) and map_free_bytes < bytes_free(
+        return map_free_bytes < self.reserve_bytes + (8 << 20) and map_free_bytes < bytes_free(
             self._path
         )
 
@@ -458,7 +496,7 @@ class LmdbEngine:
         with suppress(OSError):
             is_eio = isinstance(error, lmdb.Error) and code == errno.EIO
             is_cut_short = is_eio and (
-                bytes_free(self._path) < max(self._reserve_bytes, 1 << 20)
+                bytes_free(self._path) < max(self.reserve_bytes, 1 << 20)
                 or self._data.pages.stat().st_size >= read_file_size_limit()
             )
             if isinstance(error, lmdb.MapFullError) or is_disk_full(code) or is_cut_short:

@@ -3,10 +3,6 @@
 The store never refers to the copy before that rename, and the copy is synced by then. A crash or a
 snapshot therefore finds a complete store, and perhaps an unfinished copy, which the next start
 deletes.
-
-If the disk has no space for the copy, the operator can provide the directory `store/spare` on
-another one. `data.mdb` then becomes a symbolic link to the copy, until a second copy brings the
-store back. A finished copy there is never deleted, because a snapshot may contain that link.
 """
 
 from __future__ import annotations
@@ -14,7 +10,7 @@ from __future__ import annotations
 import gc
 import os
 import shutil
-import tempfile
+import stat
 import weakref
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -22,6 +18,7 @@ from functools import partial
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
+from shlex import quote
 from typing import Any, Protocol
 
 import lmdb
@@ -30,83 +27,30 @@ from dynamo.errors import Corrupt, StorageFault, StorageFull
 from dynamo.kernel.storage.disk.changed_rows import ChangedKeys
 from dynamo.kernel.storage.disk.engine import TABLES, Write
 from dynamo.kernel.storage.disk.files import (
-    TMPFS,
     bytes_free,
-    file_system_type,
     is_disk_full,
     preallocate_range,
     suggest_remedy,
     writes_in_place,
 )
 from dynamo.kernel.storage.disk.lmdb_file import LmdbFileParser, raise_commit_number
+from dynamo.kernel.storage.disk.lmdb_locations import FileLocations
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, OpenFile, open_file, open_tables
 from dynamo.kernel.storage.disk.lmdb_pages import TREE_HEADER
-from dynamo.runtime.atomic_file import chown_like, sync_directory
-from dynamo.runtime.paths import is_dir
-
-COPY_SUFFIX = ".compacting"
-"""The suffix of the directory beside the data file that holds the copy."""
-
-SPARE_FOLDER = "spare"
-SPARE_PREFIX = "dynamo-store-"
-"""The prefix of the directories of the copies in `SPARE_FOLDER`."""
+from dynamo.kernel.storage.disk.optional_copies import COMMIT_ROOM_BYTES, lock_copy
+from dynamo.log import make_logger
 
 FREE_BYTES_MIN = 4 << 20
 """The free space that a copy leaves on its disk."""
 
-
-class FileLocations:
-    """The paths of the data file and its copies, for the store in `folder`."""
-
-    def __init__(self, folder: str) -> None:
-        self.data_file = Path(folder, DATA_FILE)
-        self.spare_dir = Path(folder, SPARE_FOLDER)
-        target = Path(os.path.realpath(self.data_file))
-        is_in_spare = self.data_file.is_symlink() and target.parent.name.startswith(SPARE_PREFIX)
-        self.spare_file = str(target) if is_in_spare else ""
-        self.home_file = self.data_file if is_in_spare else target
-        """The name that a copy replaces. A link of the operator's own is preserved."""
-        self.copy_dir = Path(f"{self.home_file}{COPY_SUFFIX}")
-
-    def remove_unfinished_copy(self) -> None:
-        with suppress(OSError):
-            self.copy_dir.unlink()  # It is a link to a copy in the spare directory.
-        shutil.rmtree(self.copy_dir, ignore_errors=True)
-
-    def measure_free_space(self) -> tuple[int, int | None]:
-        """Return the free bytes of the store's disk, and those of the spare directory if any."""
-        has_spare = is_dir(self.spare_dir, if_unknown=False)
-        spare_bytes = bytes_free(str(self.spare_dir)) if has_spare else None
-        return bytes_free(str(self.home_file.parent)), spare_bytes
-
-    def make_copy_dir(self, *, uses_spare: bool) -> Path:
-        self.remove_unfinished_copy()
-        if not uses_spare:
-            self.copy_dir.mkdir(0o700)
-            return self.copy_dir
-        spare_dir = os.path.realpath(self.spare_dir)
-        if file_system_type(spare_dir) == TMPFS != file_system_type(str(self.home_file.parent)):
-            raise StorageFault(
-                f"{self.spare_dir} is in memory, where a power failure would destroy the store. "
-                "Use a directory on a disk."
-            )
-        return Path(tempfile.mkdtemp(prefix=SPARE_PREFIX, dir=spare_dir))
-
-    def replace_data_file(self, copy_file: Path) -> None:
-        """Atomically make a synced copy the store's file."""
-        if copy_file.parent == self.copy_dir:
-            copy_file.replace(self.home_file)
-            self.spare_file = ""
-            return
-        sync_directory(copy_file.parent)
-        sync_directory(copy_file.parent.parent)
-        self.copy_dir.symlink_to(copy_file)
-        self.copy_dir.replace(self.home_file)
-        self.spare_file = str(copy_file)
+log = make_logger()
 
 
 class FileOwner(Protocol):
     """The engine, as its copy sees it."""
+
+    reserve_bytes: int
+    preallocated_bytes: int
 
     def commit_number(self) -> int: ...
     def switch_file(self, data: OpenFile, rename: Callable[[], None]) -> OpenFile: ...
@@ -114,29 +58,47 @@ class FileOwner(Protocol):
 
 
 class LmdbCopy:
-    """Call `create` first. `changes` is None once the engine need not report its writes."""
+    """Call `create` first. `changes` is None once the engine need not report its writes.
+
+    `home_stat` describes the last file that the store has had on its own disk.
+    """
 
     def __init__(
-        self, engine: FileOwner, locations: FileLocations, changes: ChangedKeys, map_bytes: int
+        self,
+        engine: FileOwner,
+        locations: FileLocations,
+        changes: ChangedKeys,
+        map_bytes: int,
+        home_stat: os.stat_result,
     ) -> None:
         self.changes: ChangedKeys | None = changes
         self._engine = engine
         self._locations = locations
         self._map_bytes = map_bytes
+        self._home_stat = home_stat
+        self._is_returning = bool(locations.spare_file)
         self._folder = locations.copy_dir
         self._env: Any = None
         self._dbs: dict[str, Any] = {}
         self._old_file: OpenFile | None = None
+        self._lock_fd: int | None = None
+        """Open while the copy gives way to uploads."""
 
     @property
     def _file(self) -> Path:
         return self._folder / DATA_FILE
 
-    def create(self, catalog: dict[bytes, bytes], size: int, *, uses_spare: bool) -> None:
+    def create(
+        self, catalog: dict[bytes, bytes], size: int, *, uses_spare: bool, is_optional: bool
+    ) -> None:
         """Create the file. `catalog` has the B-tree header of each table of the store."""
         with self._translating_errors():
-            _check_format(self._locations.data_file, catalog)
+            if not self._is_returning:  # A file in the spare is a copy, and its path may be gone.
+                _check_build(self._locations.data_file)
+            _check_tables(self._locations.data_file, catalog)
             self._folder = self._locations.make_copy_dir(uses_spare=uses_spare)
+            if is_optional:  # The lock comes before the copy takes any space.
+                self._lock_fd = lock_copy(self._folder)
             self._env = lmdb.open(
                 str(self._folder),
                 map_size=self._map_bytes,
@@ -146,11 +108,11 @@ class LmdbCopy:
                 sync=False,
             )
             self._dbs = open_tables(self._env)
-            shutil.copymode(self._locations.data_file, self._file)
-            for path in (self._folder, self._file):
-                chown_like(self._locations.data_file, path)
+            self._copy_permissions()
             if writes_in_place(str(self._folder)):  # Uploads must not take the space meanwhile.
                 preallocate_range(str(self._file), 0, size)
+            if not (is_optional or uses_spare):  # Another program may fill the disk meanwhile.
+                self._allocate_for_deletes(self._file, size, FREE_BYTES_MIN)
 
     def append(self, table: str, rows: Sequence[tuple[bytes, bytes]]) -> None:
         with self._write_transaction() as txn:
@@ -187,11 +149,22 @@ class LmdbCopy:
             self._env.close()
             raise_commit_number(str(self._file), self._engine.commit_number())
             with self._file.open("r+b") as file:
-                file.truncate(self._file.stat().st_size)  # This frees the unused preallocation.
+                file_stat = os.fstat(file.fileno())
+                if _count_unused_bytes(file_stat) > 2 * self._measure_delete_room(
+                    file_stat.st_size
+                ):
+                    file.truncate(file_stat.st_size)  # This frees the unused preallocation.
+                if self._folder == self._locations.copy_dir:
+                    upload_bytes = self._engine.reserve_bytes + COMMIT_ROOM_BYTES
+                    kept_bytes = FREE_BYTES_MIN if self._lock_fd is None else upload_bytes
+                    self._allocate_for_deletes(self._file, file_stat.st_size, kept_bytes)
                 os.fsync(file.fileno())
+                data = open_file(str(self._folder), self._map_bytes)
+                # If the copy was just deleted, the last line has created an empty store.
+                if not os.path.samestat(data.pages.stat(), file_stat):
+                    raise StorageFault(f"The copy {self._file} was deleted.")
             self._old_file = self._engine.switch_file(
-                open_file(str(self._folder), self._map_bytes),
-                partial(self._locations.replace_data_file, self._file),
+                data, partial(self._locations.replace_data_file, self._file)
             )
             self._engine.sync_rename()
 
@@ -199,26 +172,75 @@ class LmdbCopy:
         self.changes = None
         if self._env is not None:
             self._env.close()
+        if self._old_file is not None:
+            self._release_old_file()
+            if not self._locations.spare_file:
+                self._complete_home_file()
+        # The directory and its lock go last, because uploads wait for them until space is free.
         if self._locations.spare_file != str(self._file):
             shutil.rmtree(self._folder, ignore_errors=True)
         self._locations.remove_unfinished_copy()
-        if self._old_file is not None and not self._locations.spare_file:
-            with suppress(OSError):  # The operator has provided it for one compaction.
-                self._locations.spare_dir.unlink()
-        self._release_old_file()
+        if self._lock_fd is not None:
+            os.close(self._lock_fd)
+            self._lock_fd = None
+
+    def _complete_home_file(self) -> None:
+        """Finish a compaction, now that the space of the old file is free."""
+        home_file = self._locations.home_file
+        with suppress(OSError):
+            file_stat = home_file.stat()
+            self._allocate_for_deletes(home_file, file_stat.st_size, 0)
+            if file_stat.st_gid != self._home_stat.st_gid:
+                log.warn(
+                    "The new database file lacks the group {group} of the old one, to which the "
+                    "node's user does not belong. To restore it, and to keep it in future, run as "
+                    "root: chgrp {group} {file} {folder} && chmod {mode:o} {file} && chmod g+s "
+                    "{folder}",
+                    group=self._home_stat.st_gid,
+                    mode=stat.S_IMODE(self._home_stat.st_mode),
+                    file=quote(str(home_file)),
+                    folder=quote(str(home_file.parent)),
+                )
+        with suppress(OSError):  # The operator has provided it for one compaction.
+            self._locations.spare_dir.unlink()
+
+    def _copy_permissions(self) -> None:
+        """Give the copy the owner, group and mode of the old file, as far as this user may."""
+        home_stat = self._home_stat
+        for path in (self._folder, self._file):
+            for owner in ((-1, home_stat.st_gid), (home_stat.st_uid, -1)):
+                with suppress(OSError):
+                    os.chown(path, *owner, follow_symlinks=False)
+        mode = stat.S_IMODE(home_stat.st_mode)
+        has_group = self._file.stat().st_gid == home_stat.st_gid
+        self._file.chmod(mode if has_group else mode & ~stat.S_IRWXG)
+
+    def _measure_delete_room(self, file_bytes: int) -> int:
+        """Return the preallocation of a copy of this size. It never outgrows the old file."""
+        if self._is_returning:
+            return self._engine.preallocated_bytes
+        freed_bytes = max(self._home_stat.st_blocks * 512 - file_bytes, 0)
+        return min(freed_bytes, self._engine.preallocated_bytes)
+
+    def _allocate_for_deletes(self, file: Path, file_bytes: int, kept_bytes: int) -> None:
+        """Preallocate beyond `file_bytes`, as far as `kept_bytes` of the disk remain free."""
+        end = min(
+            file_bytes + self._measure_delete_room(file_bytes),
+            file.stat().st_blocks * 512 + bytes_free(str(file)) - kept_bytes,
+        )
+        if end > file_bytes and writes_in_place(str(file)):
+            preallocate_range(str(file), file_bytes, end - file_bytes)
 
     def _release_old_file(self) -> None:
-        if self._old_file is not None:
-            old_file = weakref.ref(self._old_file)
-            self._old_file = None
-            if old_file() is not None:
-                gc.collect()  # A traceback in a reference cycle may hold one of its views.
+        old_file = weakref.ref(self._old_file)
+        self._old_file = None
+        if old_file() is not None:
+            gc.collect()  # A traceback in a reference cycle may hold one of its views.
 
     @contextmanager
     def _write_transaction(self) -> Iterator[Any]:
         with self._translating_errors():
-            stat = self._file.stat()
-            unused_bytes = max(stat.st_blocks * 512 - stat.st_size, 0)
+            unused_bytes = _count_unused_bytes(self._file.stat())
             if unused_bytes + bytes_free(str(self._folder)) < FREE_BYTES_MIN:
                 raise StorageFull(f"The disk of {self._folder} is full.")
             with self._env.begin(write=True) as txn:
@@ -237,11 +259,20 @@ class LmdbCopy:
             ) from error
 
 
-def _check_format(data_file: Path, catalog: dict[bytes, bytes]) -> None:
-    """Raise `StorageFault` unless a copy of `TABLES` is the whole store, in the same format."""
+def _count_unused_bytes(file_stat: os.stat_result) -> int:
+    """Return the space that is allocated beyond the end of a file."""
+    return max(file_stat.st_blocks * 512 - file_stat.st_size, 0)
+
+
+def _check_build(data_file: Path) -> None:
+    """Raise `StorageFault` unless a copy would have the format of the data file."""
     with closing(LmdbFileParser(str(data_file))) as parser:
         if parser.is_foreign:
             raise StorageFault(f"{data_file} was written by another build of LMDB.")
+
+
+def _check_tables(data_file: Path, catalog: dict[bytes, bytes]) -> None:
+    """Raise `StorageFault` unless a copy of `TABLES` is the whole store."""
     for name, tree in catalog.items():
         table = name.decode(errors="replace")
         if table not in TABLES and (len(tree) != TREE_HEADER.size or TREE_HEADER.unpack(tree)[6]):

@@ -62,10 +62,10 @@ class SpaceReserve:
             self._allocated_end = end
         self._was_extended = self._allocated_end == file_bytes + self._size
 
-    def forget_allocation(self) -> None:
-        """Note that the path has a new file, which has no preallocation yet."""
-        self._allocated_end = 0
-        self._was_extended = False
+    def adopt_file(self, file_bytes: int, allocated_bytes: int) -> None:
+        """Note that the path has a new file, with the preallocation that its copier has made."""
+        self._allocated_end = allocated_bytes
+        self._was_extended = allocated_bytes >= file_bytes + self._size
 
     def replenish(self, file_bytes: int) -> None:
         """Replenish the reserve as far as free space allows."""

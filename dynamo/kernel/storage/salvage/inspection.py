@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import islice
+from pathlib import Path
 
 import attrs
 
 from dynamo.errors import Corrupt
 from dynamo.kernel.storage.bucket_table import COPIES_KEY
 from dynamo.kernel.storage.disk.lmdb_file import LmdbFileParser, MetaPage, UnreadableRange
+from dynamo.kernel.storage.disk.lmdb_locations import find_unreachable_target
 from dynamo.kernel.storage.disk.lmdb_pages import TREE_HEADER
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.key_index import CHANGES, CHANGES_CODEC
@@ -81,6 +83,8 @@ def inspect_data_file(path: str, *, is_suspect: bool = False) -> InspectionResul
     """Check the data file at `path`. Raises `OSError` if it cannot be opened."""
     if not lexists(path):
         return InspectionResult("it is missing")
+    if target := find_unreachable_target(Path(path)):
+        return InspectionResult(f"it links to {target}, which is missing")
     with closing(LmdbFileParser(path)) as file:
         if file.is_foreign:
             return InspectionResult(is_foreign=True)

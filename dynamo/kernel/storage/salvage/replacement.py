@@ -20,8 +20,10 @@ from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.files import bytes_free, is_disk_full, write_file
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.lmdb_file import LmdbFileParser
+from dynamo.kernel.storage.disk.lmdb_locations import COPY_FOLDER, find_unreachable_target
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
 from dynamo.kernel.storage.disk.quarantine import DAMAGED_PREFIX, LOST_FILES, REPORT_FILE
+from dynamo.kernel.storage.disk.spare_copies import RECORD_FILE
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.records import (
@@ -97,22 +99,24 @@ def replace_store(folder: Path, inputs: RebuildInputs) -> tuple[str, bool]:
         path for n in count(1) if not exists(path := folder / f"{DAMAGED_PREFIX}{n}")
     )
     facts = inputs.facts | {REBUILT_FROM: archive_dir.name.encode()}
+    has_file = exists(data_file, if_unknown=False)  # It may be a link to a dead disk.
     shutil.rmtree(work_dir, ignore_errors=True)
     try:
         outcome = _rebuild_store(data_file, work_dir, attrs.evolve(inputs, facts=facts))
-        report, is_loss = _compose_report(outcome, inputs, archive_dir, exists(data_file))
+        report, is_loss = _compose_report(outcome, inputs, archive_dir, has_file)
         archive_dir.mkdir()
         write_file(str(archive_dir / REPORT_FILE), f"{report}\n".encode(), sync=True)
         if is_loss:
             write_file(
                 str(archive_dir / LOST_FILES), _format_lost_files(outcome).encode(), sync=True
             )
+        _archive_compaction(folder, archive_dir, has_file)
         _swap_data_file(data_file, work_dir / DATA_FILE, archive_dir / DATA_FILE)
     except (StorageFull, OSError) as error:
         if isinstance(error, OSError) and not is_disk_full(error.errno):
             raise
         shutil.rmtree(work_dir, ignore_errors=True)
-        size = data_file.stat().st_size if exists(data_file) else 0
+        size = data_file.stat().st_size if has_file else 0
         raise StorageFull(
             f"{data_file} is damaged: {inputs.damage}. This node can rebuild it, but needs up to "
             f"{format_size(size + (1 << 20))} for that, and {format_size(bytes_free(str(folder)))} "
@@ -127,7 +131,7 @@ def _rebuild_store(data_file: Path, work_dir: Path, inputs: RebuildInputs) -> Re
     with ExitStack() as stack:
         file = (
             stack.enter_context(closing(LmdbFileParser(str(data_file))))
-            if exists(data_file)
+            if exists(data_file, if_unknown=False)
             else None
         )
         engine = stack.enter_context(closing(LmdbEngine(work_dir)))
@@ -180,8 +184,20 @@ def _write_node_state(rebuilder: StoreRebuilder, inputs: RebuildInputs, txn: Tra
         layout_store.record_lost_votes(txn, LAYOUT.decode(layout).version + 1)
 
 
+def _archive_compaction(folder: Path, archive_dir: Path, has_file: bool) -> None:
+    """Keep what a compaction has left, which may now have rows that the new store lacks.
+
+    The node would otherwise delete an unfinished copy, and advise deleting those in the spare.
+    """
+    for name in (RECORD_FILE,) if has_file else (RECORD_FILE, COPY_FOLDER):
+        with suppress(FileNotFoundError):
+            (folder / name).rename(archive_dir / name)
+
+
 def _swap_data_file(data_file: Path, new_file: Path, archived_file: Path) -> None:
-    if exists(data_file):
+    if target := find_unreachable_target(data_file):
+        archived_file.symlink_to(data_file.parent / target)
+    elif exists(data_file):
         try:
             os.link(data_file, archived_file)
         except OSError:

@@ -1,0 +1,35 @@
+"""Runs `twistd`, and kills it after one step of a compaction.
+
+Run as `python -m tests.live.compaction_child STEP ARGUMENT...`. A step is a call that changes a
+name or syncs. The first has the number 0.
+"""
+
+import os
+import signal
+import sys
+import traceback
+from itertools import count
+
+from twisted.scripts.twistd import run
+
+
+def main(last_step):
+    steps = count()
+
+    def kill_after(call):
+        def replacement(*arguments, **options):
+            result = call(*arguments, **options)
+            paths = (frame.f_code.co_filename for frame, _ in traceback.walk_stack(None))
+            if any(path.endswith("copier.py") for path in paths) and next(steps) == last_step:
+                os.kill(os.getpid(), signal.SIGKILL)
+            return result
+
+        return replacement
+
+    for name in ("mkdir", "fsync", "symlink", "replace", "unlink", "rmdir"):
+        setattr(os, name, kill_after(getattr(os, name)))
+    run()
+
+
+if __name__ == "__main__":
+    main(int(sys.argv.pop(1)))
