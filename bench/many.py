@@ -163,7 +163,7 @@ class Many:
             origin = MemberId(other.name, other.identity, other.incarnation)
             current_machine[0] = view.name
             view.gossip.receive_state(State(CLUSTER, origin, records), None)
-            view._swim._disseminator.rumours.clear()
+            view.gossip.swim.disseminator.rumours.clear()
         current_machine[0] = ""
         self.rest(0.1)
         RemoteReplica.hello = asked  # type: ignore[method-assign]

@@ -106,6 +106,11 @@ class ClientConnection(Protocol):
         self._timer: IDelayedCall | None = None
 
     @property
+    def can_retry(self) -> bool:
+        """True while the request is kept in memory for another node."""
+        return self._retry_buffer is not None
+
+    @property
     def node(self) -> NodeProcess | None:
         """The node that has the request now, or None."""
         return self._tried[-1] if self._upstream is not None else None

@@ -59,7 +59,7 @@ class DemoSession:
         self._client = client
         self.url = ""
         """Address of the demo's page, "" until `begin`."""
-        self._keyboard = KeyboardReader(reactor, 0, self._handle_key)
+        self._keyboard = KeyboardReader(reactor, 0, self.handle_key)
         self._refresh = LoopingCall(self._redraw)
         self._refresh.clock = reactor
         self._remarks: dict[str, str] = {}
@@ -149,7 +149,7 @@ class DemoSession:
                 (problem["means"] for problem in problems if problem["severity"] == "bad"), ""
             )
 
-    def _handle_key(self, key: str) -> None:
+    def handle_key(self, key: str) -> None:
         """Handle a key press. Until the nodes are up, only q works."""
         if key in "qQ":
             self._reactor.stop()

@@ -56,7 +56,7 @@ class AdmissionQueue:
         self._running = running
         self._detector = OverloadDetector(max(timeout_s, REQUEST_S))
         self._is_scheduled = False
-        self._limit = AdmissionLimit(running, congestion_s, since_pause_s)
+        self.limit = AdmissionLimit(running, congestion_s, since_pause_s)
         self.waiting: OrderedDict[Request, StartRequest] = OrderedDict()
         self._returnable: OrderedDict[Request, None] = OrderedDict()
         """The waiting requests whose balancer allows only for `SHORT_QUEUE_S`."""
@@ -69,7 +69,7 @@ class AdmissionQueue:
 
     def compute_limit(self) -> int:
         """Return the number of queued requests that may run at once on a busy cluster."""
-        return self._limit.compute()
+        return self.limit.compute()
 
     def check_must_queue(self) -> bool:
         """Return True if a new request has to queue. This may detect a process pause."""
@@ -78,7 +78,7 @@ class AdmissionQueue:
     def _check_busy(self) -> bool:
         running = len(self._running)
         return running >= DIRECT_MAX or (
-            running >= STARVED_LIMIT_MIN and self._limit.detect_process_pause()
+            running >= STARVED_LIMIT_MIN and self.limit.detect_process_pause()
         )
 
     def add(self, request: Request, start: StartRequest) -> None:
@@ -105,8 +105,8 @@ class AdmissionQueue:
     def _run_turn(self, due_at: float) -> None:
         now = self._clock.seconds()
         if now - due_at > RECHECK_INTERVAL_S:
-            self._limit.lagged_at = now
-        free_slots = self._limit.count_free_slots(now)
+            self.limit.lagged_at = now
+        free_slots = self.limit.count_free_slots(now)
         try:
             self._drop_expired(now)
             self._return_delayed(now)
@@ -141,7 +141,7 @@ class AdmissionQueue:
                 continue
             # After a half-close, a read is still served, and the router rejects a write.
             self._detector.count_departure(is_abandoned=request.check_client_left())
-            self._limit.add(request, now)
+            self.limit.add(request, now)
             start(request)
             return
 

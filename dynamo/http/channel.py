@@ -85,7 +85,7 @@ class Channel(ResponseChannel):
         self._buffer = b""
         """Received bytes that have not been parsed yet."""
         self._partial_head: heads.PartialHead | None = None
-        self._is_next_request_due = False
+        self.is_next_request_due = False
         self._end_of_input = False
         self._reading = True
         self._awaits_turn = False
@@ -147,7 +147,7 @@ class Channel(ResponseChannel):
     def readConnectionLost(self) -> None:
         """Handle a half-close by the client, which may still read the response."""
         self._end_of_input = True
-        if self._state in BETWEEN_REQUESTS and not self._is_next_request_due:
+        if self._state in BETWEEN_REQUESTS and not self.is_next_request_due:
             self._start_next_request()
         elif self._state in RECEIVING:
             self._fail_body(incomplete_body_error())
@@ -297,12 +297,12 @@ class Channel(ResponseChannel):
 
     def _schedule_next_request(self) -> None:
         """Schedule the next pipelined request on the fair queue."""
-        if not self._is_next_request_due:
-            self._is_next_request_due = True
-            self.site.fair_queue.run_later(self._run_scheduled_request)
+        if not self.is_next_request_due:
+            self.is_next_request_due = True
+            self.site.fair_queue.run_later(self.run_scheduled_request)
 
-    def _run_scheduled_request(self) -> None:
-        self._is_next_request_due = False
+    def run_scheduled_request(self) -> None:
+        self.is_next_request_due = False
         self._start_next_request()
 
     def _start_next_request(self) -> None:

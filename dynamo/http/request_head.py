@@ -88,7 +88,7 @@ class BadHead(BadRequest):
         super().__init__("bad_request", detail)
 
 
-class _HeadCollector:
+class HeadCollector:
     """Collects the URL and headers from the parser's callbacks."""
 
     __slots__ = ("fields", "line_count", "target")
@@ -118,12 +118,12 @@ def parse(block: bytes) -> RequestHead:
 
     Raise `BadHead`, or another `BadRequest` if there are too many headers.
     """
-    collector = _HeadCollector()
+    collector = HeadCollector()
     parser = HttpRequestParser(collector)
     if not block.isascii():
         request_line, separator, header_lines = block.partition(b"\r\n")
         block = _escape_non_ascii(request_line) + separator + header_lines
-    _feed_parser(parser, block + END)
+    feed_parser(parser, block + END)
     target = collector.target
     fields = collector.fields
     version = parser.get_http_version()
@@ -190,7 +190,7 @@ class PartialHead:
 
     def __init__(self) -> None:
         self.data = bytearray()
-        self._parser = HttpRequestParser(_HeadCollector())
+        self._parser = HttpRequestParser(HeadCollector())
         self._in_target = True
 
     def feed(self, piece: bytes) -> bool:
@@ -209,7 +209,7 @@ class PartialHead:
             line, separator, rest = piece.partition(b"\r")
             self._in_target = not separator
             piece = _escape_non_ascii(line) + separator + rest
-        _feed_parser(self._parser, piece)
+        feed_parser(self._parser, piece)
         return False
 
 
@@ -224,7 +224,7 @@ def _escape_non_ascii(line: bytes) -> bytes:
     return _NON_ASCII.sub(lambda byte: b"%%%02X" % byte[0][0], line)
 
 
-def _feed_parser(parser: HttpRequestParser, data: bytes) -> None:
+def feed_parser(parser: HttpRequestParser, data: bytes) -> None:
     try:
         parser.feed_data(data)
     except HttpParserUpgrade:

@@ -91,7 +91,7 @@ class ResponseChannel(Protocol):
         self._write_waiter: Deferred[None] | None = None
         self._tcp: Connection | None = None
         """The underlying TCP connection. None in tests without a socket."""
-        self._writer: DirectSocketWriter | None = None
+        self.writer: DirectSocketWriter | None = None
         """Writes to the TCP connection. None with TLS."""
         self.earliest_sent_at = 0.0
         """The earliest time at which the current request can have been sent."""
@@ -112,7 +112,7 @@ class ResponseChannel(Protocol):
         self._host: IAddress = transport.getHost()
         self._is_secure = isinstance(transport, TlsTransport)
         if self._tcp is transport:
-            self._writer = DirectSocketWriter(tcp)
+            self.writer = DirectSocketWriter(tcp)
         else:
             transport.registerProducer(self, True)
 
@@ -146,11 +146,11 @@ class ResponseChannel(Protocol):
         if self._is_first_byte_sent and data:
             self._is_first_byte_sent = False
             data = data[1:]
-        if self._writer is None:
+        if self.writer is None:
             self.unsent = len(data)
             transport: Any = self.transport
             transport.write(data)
-        elif unsent := self._writer.write(data, self.resumeProducing):
+        elif unsent := self.writer.write(data, self.resumeProducing):
             # Pause now: Twisted's 64 KiB threshold is too high for ten thousand connections.
             self.unsent = unsent
             if not self.blocked:
@@ -204,7 +204,7 @@ class ResponseChannel(Protocol):
 
     def can_write_directly(self) -> bool:
         """Return True if the caller may bypass this channel and write directly to the socket."""
-        return self._writer is not None and self._writer.is_drained and not self._is_first_byte_sent
+        return self.writer is not None and self._writer.is_drained and not self._is_first_byte_sent
 
     def find_socket(self) -> Any:
         """Return the socket, or None in tests without one."""

@@ -58,6 +58,16 @@ class Spool:
     # Allocate low offsets first, because some file systems lack sparse files.
     _free_slots: list[int] = attrs.field(factory=lambda: list(reversed(range(SLOTS_MAX))))
 
+    @property
+    def file_bytes(self) -> int | None:
+        """The size of the spool's file, or None while it has none."""
+        return None if self._file is None else os.fstat(self._file.fileno()).st_size
+
+    @property
+    def free_slot_count(self) -> int:
+        """The number of chunks that can still be put."""
+        return len(self._free_slots)
+
     async def put(self, pieces: Sequence[bytes]) -> SpoolSlot | None:
         """Write to a new slot, which the caller must `free`. Return None if full or on I/O
         errors."""

@@ -101,6 +101,21 @@ class Metrics:
         self._traffic = TrafficMeter(LATENCY_BOUNDS_S)
         self._registry.register(_FunctionCollector(self._collect_counters))
 
+    def count_corrupt(self, kind: str) -> int:
+        """Return how much corrupt data of this kind was found."""
+        return int(
+            next(
+                s.value
+                for m in self._corrupt.collect()
+                for s in m.samples
+                if s.labels["kind"] == kind
+            )
+        )
+
+    def count_operations(self, operation: str, outcome: str) -> int:
+        """Return how many operations have ended with this outcome."""
+        return self._outcomes.get((operation, outcome), 0)
+
     def add_gauges(self, readings: Readings) -> None:
         """Register a function that returns gauges at scrape time. Its errors affect no others."""
         function = readings.func if isinstance(readings, partial) else readings

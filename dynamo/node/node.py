@@ -37,7 +37,7 @@ class Node(Service):
 
     def __init__(self, preparation: Preparation, env: Environment) -> None:
         self._preparation = preparation
-        self._env = env
+        self.env = env
         self.config = preparation.config
         self._extensions = build_extensions(self.config, env)
         self.is_damaged = False
@@ -78,14 +78,14 @@ class Node(Service):
 
     def build(self, make_cluster: Callable[..., ClusterParts] = ClusterParts) -> None:
         """Build the kernel and the features. Nothing runs yet."""
-        self.kernel = Kernel(self.config, self._env, self._extensions, make_cluster)
+        self.kernel = Kernel(self.config, self.env, self._extensions, make_cluster)
         self.features = FeatureServices(self.kernel, self._preparation)
         self.kernel.cluster.view.layout_host.left_ring.addCallback(lambda _: self.on_left())
 
     def _build_servers(self) -> None:
         kernel = self.kernel
         features = self.features
-        env = self._env
+        env = self.env
         certificate = client_certificate(self.config, features.secret.local_secrets, env)
         self._ops = NodeMonitoring(kernel, self.config, features, certificate)
         self.self_check = self._ops.self_check
@@ -138,7 +138,7 @@ class Node(Service):
         self._ops.streams.stop()
         await self.features.stop()
         await self.client_ports.finish(self.config.limits.shutdown_grace)
-        await wait_at_most(self.features.audit.flush(), AUDIT_FLUSH_S, self._env.reactor)
+        await wait_at_most(self.features.audit.flush(), AUDIT_FLUSH_S, self.env.reactor)
         self.self_check.stop()
 
     async def _stop(self) -> None:

@@ -60,7 +60,7 @@ def map_seeds(
     workers: list[_Worker] = []
     try:
         for _ in range(jobs):
-            workers += _start_worker(run_seed, initializer, remaining_seeds)
+            workers += start_worker(run_seed, initializer, remaining_seeds)
         while workers:
             wait([worker.pipe for worker in workers], timeout=1.0)
             for worker in list(workers):
@@ -70,7 +70,7 @@ def map_seeds(
                 yield result
                 if not worker.process.is_alive() or worker.pipe.closed:
                     workers.remove(worker)
-                    workers += _start_worker(run_seed, initializer, remaining_seeds)
+                    workers += start_worker(run_seed, initializer, remaining_seeds)
                 elif (seed := next(remaining_seeds, None)) is not None:
                     _assign_seed(worker, seed)
                 else:
@@ -83,7 +83,7 @@ def map_seeds(
             worker.process.join()
 
 
-def _start_worker(
+def start_worker(
     run_seed: SeedFunction, initializer: Callable[[], object], remaining_seeds: Iterator[int]
 ) -> list[_Worker]:
     """Start a worker on the next seed. Return it in a list, which is empty if no seed is left."""

@@ -76,7 +76,7 @@ class Cluster:
         counts = dict.fromkeys(hosts, processes) if isinstance(processes, int) else processes
         self.world = World(seed, size, settings=settings, write=self._print_trace, processes=counts)
         self._prints_trace = False
-        self._client = HttpClient(Reactor(self.world.client_machine("client", 1)))
+        self.http_client = HttpClient(Reactor(self.world.client_machine("client", 1)))
         for name in self.world.names:
             self.world.start(name)
         self._make_bucket()
@@ -103,15 +103,15 @@ class Cluster:
         the node that stores it. `options` are query parameters, such as `w=1` or `quorum="strict"`.
         """
         content = body.encode() if isinstance(body, str) else body
-        self._send_request(at, self._object_request(b"PUT", key, options, context, content))
+        self.send_request(at, self._object_request(b"PUT", key, options, context, content))
 
     def delete(self, key: str, *, at: str = "", context: str = "", **options: Any) -> None:
         """Delete the siblings that `context` covers, or all known ones. Arguments as for `put`."""
-        self._send_request(at, self._object_request(b"DELETE", key, options, context))
+        self.send_request(at, self._object_request(b"DELETE", key, options, context))
 
     def get(self, key: str, *, at: str = "", **options: Any) -> Found:
         """Return all siblings of a key, and their context. The arguments are those of `put`."""
-        response = self._send_request(
+        response = self.send_request(
             at, self._object_request(b"GET", key, options), (200, 300, 404)
         )
         siblings = [response.body] if response.status == 200 else []
@@ -119,13 +119,13 @@ class Cluster:
             # Status 300 only lists the siblings, so get each of them.
             for version in msgspec.json.decode(response.body)["versions"]:
                 request = self._object_request(b"GET", key, {**options, "version": version["id"]})
-                siblings.append(self._send_request(at, request, (200,)).body)
+                siblings.append(self.send_request(at, request, (200,)).body)
         return Found(siblings, response.context, response.header(b"x-dynamo-replicas"))
 
     def ask(self, path: str, *, at: str = "", method: str = "GET") -> Any:
         """Request a path such as `/v1/cluster`, and return the decoded JSON."""
         request = request_bytes(method.encode(), path.encode(), [])
-        return msgspec.json.decode(self._send_request(at, request).body)
+        return msgspec.json.decode(self.send_request(at, request).body)
 
     # Faults and time.
 
@@ -205,7 +205,7 @@ class Cluster:
         deadline = self.world.schedule.now + START_TIMEOUT_S
         while True:
             try:
-                self._send_request("", requests.put_bucket(BUCKET, BucketProperties()), (200, 201))
+                self.send_request("", requests.put_bucket(BUCKET, BucketProperties()), (200, 201))
                 return
             except RequestFailed:
                 if self.world.schedule.now > deadline:
@@ -219,13 +219,13 @@ class Cluster:
         headers = [(b"X-Dynamo-Context", context.encode())] if context else []
         return requests.object_request(method, BUCKET, key, parameters, headers, body)
 
-    def _send_request(
+    def send_request(
         self, coordinator: str, request: bytes, expected_statuses: Iterable[int] = range(200, 300)
     ) -> Response:
         name = coordinator or next(iter(self.world.running()), self.world.names[0])
         if name not in self.world.hosts:
             raise RequestFailed(f"There is no node {name}, only {', '.join(self.world.names)}")
-        pending_response = self._client.send(
+        pending_response = self.http_client.send(
             self.world.address(name), request, timeout_s=REQUEST_TIMEOUT_S
         )
         response = self.world.schedule.wait(pending_response)

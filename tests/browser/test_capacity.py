@@ -48,14 +48,14 @@ def made_up_room(**changes: Any) -> dict[str, Any]:
 @pytest.fixture
 def room(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     """Return what the server answers. A test may change it."""
-    told, others = made_up_room(), Handler._told
+    told, others = made_up_room(), Handler.make_answer
 
     def answer(handler: Handler, parts: list[str], *more: Any) -> Any:
         if parts == ["v1", "codes"]:
             return {"buckets": [CODED]}
         return told if parts == ["v1", "room"] else others(handler, parts, *more)
 
-    monkeypatch.setattr(Handler, "_told", answer)
+    monkeypatch.setattr(Handler, "make_answer", answer)
     return told
 
 

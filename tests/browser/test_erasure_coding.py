@@ -23,7 +23,7 @@ def test_a_scheme_is_set_and_its_fragments_are_shown(
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     cluster = ServedCluster(4)
     cluster.fill("photos")
-    cluster._send_request(
+    cluster.send_request(
         "", requests.object_request(b"PUT", "photos", KEY, {}, [], content(2 * 1024**2))
     )
 

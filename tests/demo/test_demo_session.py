@@ -99,7 +99,7 @@ class Demo:
     def press(self, key: str) -> str:
         """Press a key. Return what is printed in the next second."""
         before = len(self.out.getvalue())
-        self.session._handle_key(key)
+        self.session.handle_key(key)
         self.pass_time(1)
         return self.out.getvalue()[before:]
 

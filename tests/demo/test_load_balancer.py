@@ -128,7 +128,7 @@ def test_a_long_request_is_not_kept_in_memory() -> None:
     for _ in range(20):
         house.send(bytes(RETRY_BYTES_MAX // 4))
     assert len(wire.value()) > 5 * RETRY_BYTES_MAX
-    assert house.visitor._retry_buffer is None
+    assert not house.visitor.can_retry
 
 
 def test_a_paused_node_is_abandoned() -> None:

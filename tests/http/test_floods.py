@@ -160,14 +160,14 @@ def test_each_header_byte_is_parsed_at_most_twice(
     """It is parsed once on arrival, to refuse bad headers early, and once when all
     headers are there."""
     parsed = 0
-    feed = heads._feed_parser
+    feed = heads.feed_parser
 
     def count(parser: Any, data: bytes) -> None:
         nonlocal parsed
         parsed += len(data)
         feed(parser, data)
 
-    monkeypatch.setattr(heads, "_feed_parser", count)
+    monkeypatch.setattr(heads, "feed_parser", count)
     client = Port().client()
     fields = b"".join(b"a%d:b\r\n" % number for number in range(190))
     data = b"GET /now HTTP/1.1\r\nHost: n\r\n" + fields + b"b:" + b"c" * 20_000 + b"\r\n\r\n"
@@ -180,9 +180,9 @@ def test_too_many_header_fields_are_rejected_before_the_rest_is_parsed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The size limit alone would allow eight thousand fields."""
-    seen: list[heads._HeadCollector] = []
+    seen: list[heads.HeadCollector] = []
     monkeypatch.setattr(
-        heads, "_HeadCollector", lambda made=heads._HeadCollector: seen.append(made()) or seen[-1]
+        heads, "HeadCollector", lambda made=heads.HeadCollector: seen.append(made()) or seen[-1]
     )
     for end in (b"", b"\r\n"):
         client = Port().client()

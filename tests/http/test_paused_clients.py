@@ -165,7 +165,7 @@ def test_a_real_node_has_a_spool_with_space_for_a_chunk(tmp_path: Path) -> None:
     listen = {"api": "127.0.0.1:8001", "cluster": "127.0.0.1:7001"}
     config = build({"listen": listen, "node": {"data_dir": str(tmp_path)}})
     node = makeNode(config, reactor=Clock(), rng=Random(0), wall_clock=float)
-    assert node._env.spool is not None
+    assert node.env.spool is not None
     assert CHUNK_BYTES == LARGE_READ
 
 
@@ -174,13 +174,13 @@ def test_the_spool_leaves_the_space_that_deletes_need(
 ) -> None:
     listen = {"api": "127.0.0.1:8001", "cluster": "127.0.0.1:7001"}
     config = build({"listen": listen, "node": {"data_dir": str(tmp_path)}})
-    spool = makeNode(config, reactor=Clock(), rng=Random(0), wall_clock=float)._env.spool
+    spool = makeNode(config, reactor=Clock(), rng=Random(0), wall_clock=float).env.spool
     disk = SimpleNamespace(f_frsize=1, f_bavail=RESERVE_BYTES)
     monkeypatch.setattr(os, "fstatvfs", lambda file: disk)
     assert now(Deferred.fromCoroutine(spool.put([b"part"]))) is None
     disk.f_bavail += LARGE_READ
     slot = now(Deferred.fromCoroutine(spool.put([b"part"])))
-    assert os.fstat(spool._file.fileno()).st_size == len(b"part"), "the file has no hole"
+    assert spool.file_bytes == len(b"part"), "the file has no hole"
     spool.free(slot)
 
 

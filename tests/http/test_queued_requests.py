@@ -31,7 +31,7 @@ class BusyNode:
         self.clock = VirtualTimeScheduler()
         self.events = []
         self.queue = AdmissionQueue(self.clock, range(DIRECT_MAX), 10, float, lambda: inf)
-        self.queue._limit.count_free_slots = lambda now: 0
+        self.queue.limit.count_free_slots = lambda now: 0
         self.site = site(
             self.app, reactor=self.clock, queue=self.queue, wall_clock=float, body_limit=99
         )
@@ -40,7 +40,7 @@ class BusyNode:
         self.clock.run_until(self.clock.now + seconds)
 
     def admit(self):
-        del self.queue._limit.count_free_slots
+        del self.queue.limit.count_free_slots
         self.run(0.1)
 
     def send(self, method, path, headers=None):

@@ -275,7 +275,7 @@ async def restart_with(cluster: Cluster, name: str, secret: Any) -> None:
     node = cluster[name]
     node.send(signal.SIGTERM)
     await node.ended()
-    node._settings = {**SETTINGS, "cluster": {"secret": secret}}
+    node.settings = {**SETTINGS, "cluster": {"secret": secret}}
     node.configure([cluster["n2"].cluster])
     node.start()
 

@@ -177,7 +177,7 @@ async def test_a_rejected_operation_does_not_affect_the_others_of_its_batch(pair
     records = [record(str(i)) for i in range(5)]
     ops = [peer_messages.Merge(BUCKET_ID, b"%d" % i, made) for i, made in enumerate(records)]
     ops.insert(2, peer_messages.Merge(BUCKET_ID, b"large", large))
-    replies = await far._send_batch(1, ops)  # The queue would not guarantee one batch.
+    replies = await far.send_batch(1, ops)  # The queue would not guarantee one batch.
     refused = [reply for reply in replies if isinstance(reply, peer_messages.ErrorReply)]
     assert [reply.code for reply in refused] == [PeerRefused.code]
     assert replies.index(refused[0]) == 2

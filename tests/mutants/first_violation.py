@@ -21,7 +21,7 @@ def stopping_at_the_first() -> Iterator[list[tuple[str, str]]]:
     Yields a list, to which each violation is added as (invariant, text).
     """
     violations: list[tuple[str, str]] = []
-    broken, step = InvariantTally.record_violation, VirtualTimeScheduler._run_next
+    broken, step = InvariantTally.record_violation, VirtualTimeScheduler.run_next
 
     def note(tally: InvariantTally, invariant: str, at: float, text: str) -> None:
         violations.append((invariant, text))
@@ -34,6 +34,6 @@ def stopping_at_the_first() -> Iterator[list[tuple[str, str]]]:
 
     with (
         patch.object(InvariantTally, "record_violation", note),
-        patch.object(VirtualTimeScheduler, "_run_next", stop),
+        patch.object(VirtualTimeScheduler, "run_next", stop),
     ):
         yield violations

@@ -35,7 +35,7 @@ class ProcessHistory:
     """The timestamp of the latest purge that it has replayed."""
 
     def record_epoch(self, epoch: int) -> None:
-        self.epoch_bases.add(epoch // actors._EPOCHS)
+        self.epoch_bases.add(epoch // actors.EPOCHS)
 
     def record_purge(self, stamp: int) -> None:
         self.purge_stamp = max(self.purge_stamp, stamp)
@@ -44,7 +44,7 @@ class ProcessHistory:
         """Return True if the actor belongs to an epoch that this process has started."""
         _, *numbers = actor.split("~")
         is_numbered = len(numbers) in (2, 3) and numbers[1].isdecimal()
-        return is_numbered and int(numbers[1]) // actors._EPOCHS in self.epoch_bases
+        return is_numbered and int(numbers[1]) // actors.EPOCHS in self.epoch_bases
 
 
 _HISTORIES: WeakKeyDictionary[object, ProcessHistory] = WeakKeyDictionary()
@@ -104,7 +104,7 @@ def _classify_record(reviewer, record: Record, owners: Collection[str]) -> str:
         return EVICTION
     directories = {name: view.peers.by_name[name].member.identity for name in owners}
     has_new_disk = any(
-        directory != panel._former_directories.get(name, directory)
+        directory != panel.former_directories.get(name, directory)
         for name, directory in directories.items()
     )
     are_intact = bool(owners) and all(map(panel.is_witness, owners))

@@ -182,7 +182,7 @@ MUTANTS = (
         "A proposal from before the purge of a tombstone is still accepted.",
         "accept_arrives_after_the_purge",
         Edit(
-            "dynamo.kernel.peers.api:PeerApi._rejection_reason",
+            "dynamo.kernel.peers.api:PeerApi.rejection_reason",
             "op_type.is_fenced",
             "op_type.is_fenced and op_type.__name__ != 'Accept'",
         ),

@@ -94,7 +94,7 @@ MUTANTS = (
         ("I9", "I16"),
         (
             Edit(
-                f"{LAYOUTS}._apply",
+                f"{LAYOUTS}.apply",
                 "self.ring = self.rings.get(layout.members)",
                 "self.ring = self.rings.get(layout.next_members)",
             ),
@@ -205,7 +205,7 @@ MUTANTS = (
         ("I16", "I3"),
         (
             Edit(
-                "dynamo.kernel.peers.api:PeerApi._rejection_reason",
+                "dynamo.kernel.peers.api:PeerApi.rejection_reason",
                 "if not are_compatible(local_layout, sender_layout, min_layout)",
                 "if False",
             ),

@@ -125,7 +125,7 @@ def _guarded(original: Any, faulty: Any) -> Any:
 
     @functools.wraps(original)
     def either(*arguments: Any, **named: Any) -> Any:
-        caller = sys._getframe(1).f_globals["__name__"]
+        caller = inspect.currentframe().f_back.f_globals["__name__"]
         return (original if caller.startswith(ORACLE) else faulty)(*arguments, **named)
 
     return either

@@ -360,7 +360,7 @@ def _() -> bool:
 def _() -> bool:
     four = tuple(RingMember(f"n{number}") for number in range(1, 5))
     n1, *_ = GossipCluster().form("n1", "n2", "n3")
-    n1.view.layouts._apply(Layout(7, 1, four[:3], four, True))
+    n1.view.layouts.apply(Layout(7, 1, four[:3], four, True))
     return n1.view.layouts.ring.members == four[:3]
 
 

@@ -14,5 +14,5 @@ def test_members_that_are_suspected_for_a_moment_are_not_logged_as_an_outage():
         node.view.report_request(name, False)
     assert node.self_check.readiness_problem().code == "quorum_lost"
     with patch.object(type(node.kernel.env.journal), "publish") as publish:
-        node.self_check._run_check()
+        node.self_check.run_check()
     assert not publish.called

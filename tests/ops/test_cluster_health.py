@@ -210,7 +210,7 @@ def test_ten_consoles_cause_no_more_peer_requests_than_one(monkeypatch):
         calls.clear()
         for _ in range(consoles):
             stream = request_bytes(b"GET", b"/v1/events", [])
-            cluster._client.send(cluster.world.address("n1"), stream, timeout_s=14.9)
+            cluster.http_client.send(cluster.world.address("n1"), stream, timeout_s=14.9)
         end = cluster.time + 18
         for _ in range(consoles):
             cluster.request(

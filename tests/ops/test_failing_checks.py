@@ -83,8 +83,8 @@ def test_a_failing_check_is_a_problem_until_it_works_again(
         ready = get(store, "/readyz")
         assert ready.status == ready_status
         assert failures[0]["about"] in json.loads(ready.body)["failed_checks"]
-        announced = store.cluster.nodes["n1"].self_check._reported
-        assert ("node_away", "n3") in announced, "it must not be logged as resolved"
+        self_check = store.cluster.nodes["n1"].self_check
+        assert self_check.is_announced("node_away", "n3"), "it must not be logged as resolved"
         assert 1 <= logged_names.count(failures[0]["about"]) <= 2, "once on each node"
     store.cluster.pass_time(2 * CHECK_INTERVAL_S)
     ready = get(store, "/readyz")

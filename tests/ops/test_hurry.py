@@ -30,9 +30,9 @@ def test_anti_entropy_compares_before_its_interval_has_passed() -> None:
     store = S3Cluster(2, repair={"interval": 3600})
     store.cluster.pass_time(5)
     task = store.cluster.nodes["n1"].repair
-    next_round = task._schedules["n2"].due_at
+    next_round = task.next_rounds["n2"]
     hurry(store, task.name)
-    assert store.cluster.clock.seconds() < task._schedules["n2"].due_at != next_round
+    assert store.cluster.clock.seconds() < task.next_rounds["n2"] != next_round
 
 
 def test_cleanup_retries_before_its_backoff_has_passed() -> None:
@@ -41,7 +41,7 @@ def test_cleanup_retries_before_its_backoff_has_passed() -> None:
     node = cluster.nodes[cluster.ranking("k")[3]]
     clear(cluster, node.name)
     write(cluster, node.name, "k")
-    node.cleanup._back_off("An owner did not respond.")
+    node.cleanup.back_off("An owner did not respond.")
     assert clear(cluster, node.name) == 0
     node.cleanup.hurry()
     assert clear(cluster, node.name) == 1

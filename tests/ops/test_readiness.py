@@ -145,9 +145,10 @@ def test_a_host_can_do_as_much_as_its_best_process_and_the_commands_still_compla
 def test_the_supervisor_gives_the_clients_to_the_processes_that_can_do_most() -> None:
     for levels in permutations((ServiceLevel.NONE, ServiceLevel.READS, ServiceLevel.DELETES)):
         workers = [Mock(is_ready=False, has_listeners=True, service_level=n) for n in levels]
-        supervisor = Mock(_children=dict(enumerate(workers)), _client_workers=workers.copy)
-        supervisor._lanes.count = 2
-        HostSupervisor._assign_listeners(supervisor)
+        supervisor = Mock(
+            children=dict(enumerate(workers)), _client_workers=workers.copy, _lanes=Mock(count=2)
+        )
+        HostSupervisor.assign_listeners(supervisor)
         lanes = [worker.send_command.call_args.args[0].lanes for worker in workers]
         assert lanes == [(0, 1) if level is ServiceLevel.DELETES else () for level in levels]
 

@@ -134,7 +134,7 @@ def test_a_write_right_after_a_response_is_fresh_on_an_old_connection() -> None:
         wire.write(data)
         return 0
 
-    client.channel._writer = SimpleNamespace(write=write)
+    client.channel.writer = SimpleNamespace(write=write)
     clock.advance(2.0)
     assert client.ask("GET", "/v1/buckets/b").status == 200
     assert client.ask("PUT", "/v1/buckets/b/objects/k", b"x").status == 200

@@ -164,7 +164,7 @@ def test_a_cluster_is_given_a_secret_and_then_another_one_without_downtime() -> 
     for number, secret in enumerate(STEPS, 1):
         for name in names:
             one, other = (each for each in names if each != name)
-            world._settings["cluster"]["secret"] = secret
+            world.settings["cluster"]["secret"] = secret
             world.set_weight(name, 1.0)
             cluster.stop(name)
             for at, then in ((one, other), (other, one)):
@@ -178,7 +178,7 @@ def test_a_cluster_is_given_a_secret_and_then_another_one_without_downtime() -> 
                 assert keys_of(world, each).secrets_of(key.id, 0.0)[0] == key.secret
             views = [world.node(each).view for each in names]
             assert all(view.is_healthy(each) for view in views for each in names)
-    for sealing in keys_of(world, "n1").sealing._wrapped_keys.values():
+    for sealing in keys_of(world, "n1").sealing.wrapped_keys:
         assert unwrap(sealing, [NEW]) is None
         found_key = unwrap(sealing, [NEWER])
         assert found_key is not None

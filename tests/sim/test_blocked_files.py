@@ -50,7 +50,7 @@ class DamagedCluster(CommandedCluster):
     def send_s3(self, method: str, target: str, body: bytes = b"", headers=()):
         address = (self.world.hosts[self._find_active_node()].machine.ip, S3_PORT)
         request = request_bytes(method.encode(), target.encode(), list(headers), body)
-        return self._exchange(address, request, 30.0)
+        return self.exchange(address, request, 30.0)
 
     def call_s3(self, method: str, target: str, body: bytes = b"", headers=()) -> bytes:
         response = self.send_s3(method, target, body, headers)

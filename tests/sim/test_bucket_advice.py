@@ -52,7 +52,7 @@ def test_status_reports_a_node_that_cannot_list_its_problems(
     """Earlier releases answer 500 if one check fails."""
     cluster = CommandedCluster(2)
     assert cluster.dynamo("wait").exit_code == 0
-    request = cluster._exchange
+    request = cluster.exchange
 
     def exchange(address: Any, data: bytes, timeout_s: float) -> Response:
         response = request(address, data, timeout_s)
@@ -62,7 +62,7 @@ def test_status_reports_a_node_that_cannot_list_its_problems(
             return attrs.evolve(response, status=500)
         return response
 
-    monkeypatch.setattr(cluster, "_exchange", exchange)
+    monkeypatch.setattr(cluster, "exchange", exchange)
     status = cluster.dynamo("status")
     assert status.exit_code == 10
     assert f"n{failing_call + 1} failed to list its problems" in status.stdout.splitlines()[0]

@@ -247,7 +247,7 @@ def test_ctrl_c_prints_the_results_so_far() -> None:
 def test_ctrl_c_does_not_disturb_a_worker_that_still_starts() -> None:
     """The worker would print a traceback. It holds the signal back until it can ignore it."""
     before = signal.signal(signal.SIGINT, signal.default_int_handler)  # It may be ignored.
-    (child,) = seed_workers._start_worker(square, list, iter([1]))
+    (child,) = seed_workers.start_worker(square, list, iter([1]))
     try:
         status = Path(f"/proc/{child.process.pid}/status").read_text()
         held = [int(mask, 16) for mask in re.findall(r"Sig(?:Blk|Ign):\s+(\w+)", status)]

@@ -28,10 +28,10 @@ class Stage(Cluster):
             host.wall_clock.jump(self.world.hosts["n2"].wall_clock() - host.wall_clock())
         if s3:
             made = requests.put_bucket("s3", BucketProperties(conflicts="latest", quorum="strict"))
-            self._send_request("n2", made, (200, 201))
+            self.send_request("n2", made, (200, 201))
         if versioning:
             path, json_type = b"/v1/buckets/s3/settings", [(b"Content-Type", b"application/json")]
-            self._send_request(
+            self.send_request(
                 "n2", request_bytes(b"PUT", path, json_type, b'{"versioning":"on"}'), (200,)
             )
         self.run(6)
@@ -44,7 +44,9 @@ class Stage(Cluster):
             method, self.bucket, KEY, options, list(headers), body or b""
         )
         place = (self.world.hosts[at].machine.ip, API_PORT)
-        self._client.send(place, request, timeout_s=seconds, ending=ending).addCallback(got.append)
+        self.http_client.send(place, request, timeout_s=seconds, ending=ending).addCallback(
+            got.append
+        )
         return got
 
     def wait(self, got: list):
@@ -171,7 +173,7 @@ def test_a_version_that_one_owner_has_stays_deleted() -> None:
     lone = re.search(rb"#([0-9a-f]{24})", b" ".join(s.rows_of_n1))[1].decode()
     place, got = (s.world.hosts["n2"].machine.ip, S3_PORT), []
     request = requests.delete_version("s3", KEY, lone, [])
-    s._client.send(place, request, timeout_s=30.0, ending="close").addCallback(got.append)
+    s.http_client.send(place, request, timeout_s=30.0, ending="close").addCallback(got.append)
     assert s.wait(got).status == 204
     s.come_back()
     s.run(30)

@@ -186,17 +186,17 @@ def test_a_kill_loses_nothing_that_was_written(clock: Clock, drive: SimulatedDri
     done = disk.chunks.write(digest_of(b"named"), b"named")
     until(clock, lambda: digest_of(b"named") in drive.chunks_written)
     other = disk.chunks.write(digest_of(b"torn"), b"torn")
-    until(clock, lambda: bool(drive._chunk_files.temp_files))
+    until(clock, lambda: bool(drive.chunk_files.temp_files))
     assert digest_of(b"named") not in drive.chunks_durable or done.called
 
     drive.kill()
     clock.advance(LONG_S)
 
     assert not other.called
-    assert len(drive._chunk_files.temp_files) == 1
+    assert len(drive.chunk_files.temp_files) == 1
     disk = drive.open()
     assert disk.chunks.has(digest_of(b"named"))
-    assert not drive._chunk_files.temp_files
+    assert not drive.chunk_files.temp_files
     assert drive.counts["torn"] == 1
 
 
@@ -232,13 +232,13 @@ def crashed_amid_a_write(seed: int) -> int:
     clock = Clock()
     drive = drive_on(clock, seed)
     drive.open().chunks.write(digest_of(b"data"), b"data")
-    until(clock, lambda: bool(drive._chunk_files.temp_files))
+    until(clock, lambda: bool(drive.chunk_files.temp_files))
     drive.crash()
-    left = len(drive._chunk_files.temp_files)
+    left = len(drive.chunk_files.temp_files)
     assert drive.counts["torn"] == left
     drive.open()
     assert drive.chunks_written == {}
-    assert not drive._chunk_files.temp_files
+    assert not drive.chunk_files.temp_files
     return left
 
 

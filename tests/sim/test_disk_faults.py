@@ -74,10 +74,10 @@ def test_a_disk_that_fills_during_a_write_keeps_no_temporary_file(
 ) -> None:
     disk = drive.open()
     done = disk.chunks.write(digest_of(b"data"), b"data")
-    until(clock, lambda: bool(drive._chunk_files.temp_files))
+    until(clock, lambda: bool(drive.chunk_files.temp_files))
     drive.full = True
     assert isinstance(failure(clock, done), StorageFull)
-    assert drive._chunk_files.temp_files == {}
+    assert drive.chunk_files.temp_files == {}
     assert disk.chunks.bytes_used() == 0
 
 

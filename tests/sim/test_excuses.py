@@ -50,7 +50,7 @@ class ManualRun(CombinedRun):
         self.world.run_for(2)
 
     def take_step(self, kind: str, seconds: float = 0, amount: float = 0, hosts=("n1",)) -> None:
-        assert self._runners[kind].run_step(PlannedFault(0, kind, hosts, seconds, amount))
+        assert self.runners[kind].run_step(PlannedFault(0, kind, hosts, seconds, amount))
 
     def delete(self, write: Write) -> None:
         self.world.schedule.wait(self._client.delete(write))
@@ -75,7 +75,7 @@ class ManualRun(CombinedRun):
         chunks = self.world.node("n1").kernel.storage.records.chunks
         self.world.schedule.wait(chunks.write(digest, write.body[: self._plan.chunk_bytes]))
         self._final_check.gone_writes = [write]
-        return dict(self._final_check._find_leftovers())[write]
+        return dict(self._final_check.find_leftovers())[write]
 
     def check_space(self, write: Write) -> None:
         self._final_check.gone_writes = [write]
@@ -146,7 +146,7 @@ def test_only_a_clock_that_was_ahead_excuses_a_future_date(monkeypatch, has_sibl
     parse_date = overwrites.parse_date
     monkeypatch.setattr(overwrites, "parse_date", lambda text: parse_date(text) + 1800)
     write = next(manual.ledger.writes("stored"))
-    assert manual.world.schedule.wait(manual._runners["overwrite"]._check_overwrite("n1", write))
+    assert manual.world.schedule.wait(manual.runners["overwrite"].check_overwrite("n1", write))
     assert manual.list_violations() == ([] if has_fault else ["I34"])
 
 
@@ -223,7 +223,7 @@ def test_only_lost_rows_excuse_an_orphan_of_a_replication_run(event, is_excused)
     checker.world.running.return_value = ["n1"]
     checker.world.node().erasure_coding.freeing.orphans = [(bucket_id, b"key", b"content")]
     content = (row_keys.row_key(bucket_id, b"key"), b"content")
-    assert ErasureCodingChecker._is_orphan(checker, content) is is_excused
+    assert ErasureCodingChecker.is_orphan(checker, content) is is_excused
 
 
 def test_a_tolerant_status_needs_working_writes_unless_the_bucket_is_deleted(monkeypatch):

@@ -38,7 +38,7 @@ class Machine:
         self.drive = drive_on(self.clock, seed)
         self.start()
         self.steps, self.cut_at = count(), cut_at
-        files = self.drive._chunk_files
+        files = self.drive.chunk_files
         for name in ("sync_data", "rename", "sync"):
             setattr(files, name, partial(self.take_step, getattr(files, name)))
 

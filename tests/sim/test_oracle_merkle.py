@@ -30,7 +30,7 @@ class Compared(Changing):
         self.rotten: set[str] = set()
         self.trees = {name: MerkleIndex(16, lambda bucket_id: 3) for name in self.names}
         for name, host in self.world.hosts.items():
-            self.trees[name].is_started, self.trees[name]._cursor = True, None
+            self.trees[name].is_started, self.trees[name].cursor = True, None
             host.node.merkle_index = self.trees[name]
             host.machine = SimpleNamespace(paused=False, event_cost_s=0.0)
             host.drive = SimpleNamespace(stalled=False, slowdown=1.0, view=partial(self.disk, name))
@@ -115,7 +115,7 @@ def test_the_tree_of_a_node_that_does_not_work_normally_is_not_judged(why: str) 
     host.machine.event_cost_s = 0.1 if why == "slow" else 0.0
     host.drive.stalled = why == "stalled"
     if why == "uncounted":
-        run.trees["n1"]._cursor = b""
+        run.trees["n1"].cursor = b""
     if why == "damaged":
         run.live.damaged_starts["n1"] = 1
     if why == "rotten":
@@ -125,7 +125,7 @@ def test_the_tree_of_a_node_that_does_not_work_normally_is_not_judged(why: str) 
     run.keep("n3", Record({"n1": 2}), table="held")
     assert [run.look() for _ in range(4)][-1] == ["I6"], "n2 and n3 alone"
     host.machine.paused, host.machine.event_cost_s, host.drive.stalled = False, 0.0, False
-    run.trees["n1"]._cursor, host.start_count = None, 2
+    run.trees["n1"].cursor, host.start_count = None, 2
     run.views["n1"].layout = layout
     run.rotten.clear()
     before = len(run.broken())

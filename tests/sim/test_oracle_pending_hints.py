@@ -74,12 +74,12 @@ def test_a_write_of_a_quorum_is_shown_as_soon_as_all_nodes_are_back() -> None:
     run = Run()
     on_disks(run, "n1")
     checks = returned(run)
-    checks._check_current(shown("w1", 2), set())
-    checks._check_current(shown("w1", 2, newest=True), set())
-    checks._check_current(shown("", 1), set())
+    checks.check_current(shown("w1", 2), set())
+    checks.check_current(shown("w1", 2, newest=True), set())
+    checks.check_current(shown("", 1), set())
     assert run.broken() == []
-    checks._check_current(shown("", 2), set())
-    checks._check_current(shown("", 2, newest=True), set())
+    checks.check_current(shown("", 2), set())
+    checks.check_current(shown("", 2, newest=True), set())
     assert run.broken() == ["I1", "I1"]
 
 
@@ -108,8 +108,8 @@ def test_an_owner_with_a_pending_hint_must_not_answer_that_a_file_is_missing(
     hint = HINT.encode(place, Hint(0, MADE.bucket_id, b"k"))
     run.commit(holder, "hints", place, None, hint)
     (write,) = run.history.writes_by_file["strict", "k"]
-    assert returned(run, now)._is_expected_by_owners(write) == known
-    returned(run, now)._check_current(shown("", 1), {write.id} if known else set())
+    assert returned(run, now).is_expected_by_owners(write) == known
+    returned(run, now).check_current(shown("", 1), {write.id} if known else set())
     assert run.broken() == (["I1"] if known else [])
 
 
@@ -143,9 +143,9 @@ def test_a_replaced_version_is_not_shown_once_all_nodes_are_back() -> None:
     run = Run()
     run.did("w1", 0, 1)
     run.did("w2", 2, 3, seen=("w1",))
-    returned(run)._check_current(shown("w2", 2), set())
+    returned(run).check_current(shown("w2", 2), set())
     assert run.broken() == []
-    returned(run)._check_current(shown("w1 w2", 2), set())
+    returned(run).check_current(shown("w1 w2", 2), set())
     assert run.broken() == ["I3"]
 
 
@@ -159,12 +159,12 @@ def test_a_write_counts_as_readable_if_a_reachable_owner_has_it() -> None:
     (write,) = run.history.writes_by_file["strict", "k"]
     write.ended_at = 1001.0
     checks = returned(run)
-    assert checks._must_be_visible(write, ("n2",), checks.idle_checks.world.schedule.now, 2)
-    assert not checks._must_be_visible(write, ("n1",), checks.idle_checks.world.schedule.now, 2)
-    assert checks._must_be_visible(write, ("n2", "n3"), checks.idle_checks.world.schedule.now, 1)
-    assert not checks._must_be_visible(write, ("n3",), checks.idle_checks.world.schedule.now, 1)
+    assert checks.must_be_visible(write, ("n2",), checks.idle_checks.world.schedule.now, 2)
+    assert not checks.must_be_visible(write, ("n1",), checks.idle_checks.world.schedule.now, 2)
+    assert checks.must_be_visible(write, ("n2", "n3"), checks.idle_checks.world.schedule.now, 1)
+    assert not checks.must_be_visible(write, ("n3",), checks.idle_checks.world.schedule.now, 1)
     run.live.data_lost_at["n1"] = LATER
-    assert not checks._must_be_visible(write, ("n2",), checks.idle_checks.world.schedule.now, 2)
+    assert not checks.must_be_visible(write, ("n2",), checks.idle_checks.world.schedule.now, 2)
 
 
 def test_a_wiped_drive_holds_no_versions() -> None:

@@ -223,12 +223,12 @@ def test_a_chunk_that_no_record_references_any_more_must_be_deleted() -> None:
     run = Run()
     checks, there = at_rest(run)
     run.registry.mirrors["n1"].unreferenced_at[b"chunk"] = 10.0
-    checks._check_chunks_freed("n1")
+    checks.check_chunks_freed("n1")
     there.chunks[b"chunk"] = 11.0
-    checks._check_chunks_freed("n1")
+    checks.check_chunks_freed("n1")
     assert run.broken() == []
     there.chunks[b"chunk"] = 9.0
-    checks._check_chunks_freed("n1")
+    checks.check_chunks_freed("n1")
     assert run.broken() == ["I6"]
 
 
@@ -239,7 +239,7 @@ def test_a_chunk_of_a_running_download_may_stay() -> None:
     run.registry.mirrors["n1"].unreferenced_at[b"chunk"] = 10.0
     there.chunks[b"chunk"] = 9.0
     there.pins.renew_reader("reader", [b"chunk"], 300.0)
-    checks._check_chunks_freed("n1")
+    checks.check_chunks_freed("n1")
     assert run.broken() == []
     assert run.live.exemptions == {"chunks of a download": 1}
 
@@ -267,15 +267,15 @@ def test_a_chunk_of_a_corrupt_record_may_stay_until_the_next_start() -> None:
     there.chunks[b"chunk"] = 9.0
     mirror.pinned_chunks.add(b"chunk")
     run.live.damaged_starts["n1"] = 1
-    checks._check_chunks_freed("n1")
+    checks.check_chunks_freed("n1")
     assert run.broken() == []
     assert run.live.exemptions == {"chunks after damage": 1}
     there.start_count = 2
     there.meta[actor_epochs.RECOUNT_REQUEST] = b""  # The record was still corrupt at that start.
-    checks._check_chunks_freed("n1")
+    checks.check_chunks_freed("n1")
     assert run.broken() == []
     there.meta.clear()
-    checks._check_chunks_freed("n1")
+    checks.check_chunks_freed("n1")
     assert run.broken() == ["I6"]
 
 
@@ -299,10 +299,10 @@ def test_quiescent_node_has_few_pending_timers() -> None:
     checks, there = at_rest(run)
     there.endpoints = [1, 2]
     there.pending_calls = ["late"] * (TIMERS_MAX + 2)
-    checks._check_timers("n1")
+    checks.check_timers("n1")
     assert run.broken() == []
     there.pending_calls.append("late")
-    checks._check_timers("n1")
+    checks.check_timers("n1")
     assert run.broken() == ["I18"]
 
 
@@ -315,12 +315,12 @@ def test_a_wrong_number_of_keys_is_a_violation() -> None:
     first = put(Record(), run.write("w1"))
     run.keep("n1", first)
     listing = ListingChecker(checks)
-    listing._check_totals("n1", (1, 30))
+    listing.check_totals("n1", (1, 30))
     assert run.broken() == []
-    listing._check_totals("n1", (0, 30))
+    listing.check_totals("n1", (0, 30))
     assert run.broken() == ["I12"]
     run.live.damaged_starts["n1"] = 1
-    listing._check_totals("n1", (0, 30))
+    listing.check_totals("n1", (0, 30))
     assert run.broken() == ["I12"]
     assert run.live.exemptions == {"totals after damage": 1}
 
@@ -347,10 +347,10 @@ def test_a_wrong_number_of_files_is_a_violation_unless_it_is_two_seconds_old() -
     run = Run()
     for counts in ((4,), (3, 4)):
         reported = Reported(run, *counts)
-        reported._check_bucket_totals(Counter(strict=4))
+        reported.check_bucket_totals(Counter(strict=4))
         assert (run.broken(), reported.counts) == ([], [])
         assert reported.waited == (CACHE_S if len(counts) > 1 else 0.0)
-    Reported(run, 3, 3)._check_bucket_totals(Counter(strict=4))
+    Reported(run, 3, 3).check_bucket_totals(Counter(strict=4))
     assert run.broken() == ["I12"]
 
 

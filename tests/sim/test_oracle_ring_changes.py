@@ -145,8 +145,8 @@ def test_a_former_owner_may_drop_a_record_once_all_owners_have_it() -> None:
         if layout is GOING:
             run.adopt(GOING, "n1")
         else:
-            run.rings._current_layouts["n1"] = layout
-            run.rings._previous_layouts["n1"] = AFTER
+            run.rings.current_layouts["n1"] = layout
+            run.rings.previous_layouts["n1"] = AFTER
         run.drop("n1")
         assert run.broken() == told, (layout.stage, holders)
 
@@ -163,7 +163,7 @@ def test_a_former_owner_may_drop_a_record_that_is_corrupt_at_an_owner() -> None:
                 row, CorruptedRow(Record(), left, is_unrecoverable=False)
             )
             run.commit("n2", "records", row, left, aside)
-        run.rings._current_layouts["n1"] = run.rings._previous_layouts["n1"] = AFTER
+        run.rings.current_layouts["n1"] = run.rings.previous_layouts["n1"] = AFTER
         run.drop("n1")
         assert run.broken() == told
         run.keep("n2", record)

@@ -19,8 +19,8 @@ def judge(run: Run, **etags: str) -> list[str]:
     """Return the violations of a listing with these ETags by version id."""
     before, checks = len(run.broken()), VersionListingChecker(rest(run))
     listing = VersionListing(PLACE, 10, 11, etags)
-    checks._check_acked_are_listed(listing)
-    checks._check_no_extra_versions(listing)
+    checks.check_acked_are_listed(listing)
+    checks.check_no_extra_versions(listing)
     return run.broken()[before:]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+from math import inf
 from typing import Any
 
 import pytest
@@ -83,7 +84,7 @@ def test_a_wrong_clock_is_reported_by_all_nodes() -> None:
     world.run_for(90)
     assert told(world, "n1")["clock_off"].about == "n2"
     assert "behind the others" in told(world, "n2")["clock_off"].says
-    assert ("clock_off", "n2") in world.node("n2").self_check._reported
+    assert world.node("n2").self_check.is_announced("clock_off", "n2")
 
 
 def test_blocked_datagrams_are_reported_unless_a_flood_explains_them(monkeypatch: Any) -> None:
@@ -134,7 +135,7 @@ def test_a_disk_that_fails_or_hangs_makes_a_node_not_ready(monkeypatch: Any) -> 
     why = node.self_check.readiness_problem()
     assert why is not None
     assert why.says == "The disk of n1 is failing: It burns."
-    node.kernel.storage.disk.health._last_faults.clear()
+    node.kernel.storage.disk.health.clear_faults_before("store", inf)
     answer: Deferred[None] = Deferred()
     monkeypatch.setattr(node.kernel.storage.disk, "check", lambda: answer)
     world.run_for(CHECK_INTERVAL_S + HANG_TIMEOUT_S + 1)

@@ -73,7 +73,7 @@ def test_cancelled_calls_do_not_pile_up() -> None:
     schedule = VirtualTimeScheduler()
     for _ in range(50_000):
         schedule.callLater(100.0, list).cancel()
-    assert len(schedule._heap) < 25_000
+    assert schedule.queued_count < 25_000
 
 
 # Streams.

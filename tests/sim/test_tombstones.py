@@ -100,7 +100,7 @@ def test_tombstones_stay_until_a_member_that_was_down_is_back() -> None:
 def eavesdrop(world: World, name: str, sent: list[tuple[str, bytes]]) -> None:
     """Copy every batch with merges that a node sends to `sent`, with the name of the receiver."""
     for known in world.node(name).view.peers.by_name.values():
-        link = known.replica._link
+        link = known.replica.link
 
         def ask(
             method, path, body=b"", *more, to=known.member.name, onwards=link.request, **options
@@ -116,7 +116,7 @@ def eavesdrop(world: World, name: str, sent: list[tuple[str, bytes]]) -> None:
 
 def send(world: World, name: str, to: str, body: bytes) -> None:
     """Deliver a batch a second time."""
-    link = world.node(name).view.replica(to)._link
+    link = world.node(name).view.replica(to).link
     finish(world, type(link).request(link, "POST", "/peer/ops", body, 5.0))
 
 

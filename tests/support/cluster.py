@@ -306,29 +306,29 @@ class TestCluster:
 
     def found(self, *names: str) -> None:
         """Found the ring with these members. The other nodes are not in it."""
-        self._adopt(Layout().bootstrap([RingMember(name) for name in names], 1))
+        self.adopt_layout(Layout().bootstrap([RingMember(name) for name in names], 1))
 
     def change(self, *names: str, removed: str = "") -> None:
         """Begin a change to a ring of these members. All nodes learn the new layout at once.
 
         `removed` is a member that is gone for good.
         """
-        changed = self._layout().change([RingMember(name) for name in names], removed)
+        changed = self.find_layout().change([RingMember(name) for name in names], removed)
         assert changed is not None
-        self._adopt(changed)
+        self.adopt_layout(changed)
 
     def switch(self) -> None:
         """Let reads use the pending ring."""
-        self._adopt(self._layout().switch_reads())
+        self.adopt_layout(self.find_layout().switch_reads())
 
     def end(self) -> None:
         """End the ring change, and drop the old ring."""
-        self._adopt(self._layout().finish())
+        self.adopt_layout(self.find_layout().finish())
 
-    def _layout(self) -> Layout:
+    def find_layout(self) -> Layout:
         return next(iter(self.nodes.values())).view.layout
 
-    def _adopt(self, layout: Layout) -> None:
+    def adopt_layout(self, layout: Layout) -> None:
         partitions, copies = self.ring.partitions, self.ring.copies
         self.ring = Ring(layout.members, partitions, copies)
         second_ring = (
@@ -492,7 +492,7 @@ class TestCluster:
         for _ in range(1000):
             busy = [self.run(node.repair.step()) for node in up]
             if not any(busy):
-                if not any(len(node.repair._pending_syncs) for node in up):
+                if not any(node.repair.pending_sync_count for node in up):
                     return
                 self.pass_time(1.0)
         raise AssertionError("anti-entropy does not come to an end")

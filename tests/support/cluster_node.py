@@ -233,7 +233,7 @@ class ScriptedView:
         self.reminded: list[str] = []
         self.has_slept = self.is_asked_early = False
         self.watchers: list[Callable[[str, Liveness], None]] = []
-        self._far: dict[str, Replica] = {}
+        self.far_peers: dict[str, Replica] = {}
 
     @property
     def history(self) -> DirectoryHistory:
@@ -259,9 +259,9 @@ class ScriptedView:
         here = self._cluster.nodes[self.name]
         if name == self.name:
             return here.local
-        if name not in self._far:
-            self._far[name] = FarPeer(here, name, self._cluster.address(name))
-        return self._far[name]
+        if name not in self.far_peers:
+            self.far_peers[name] = FarPeer(here, name, self._cluster.address(name))
+        return self.far_peers[name]
 
     def members(self) -> list[MemberStatus]:
         return [self._status(name) for name in self._cluster.names]
@@ -407,7 +407,7 @@ class TestNode(InspectableNode):
     def build(self, make_cluster: Any = None) -> None:
         super().build(partial(LinkedCluster, self))
         if self.cluster.gossips and self._speaks is not None:
-            self.view.handshakes._local_info = self.with_release(self.identity.info())
+            self.view.handshakes.local_info = self.with_release(self.identity.info())
         tasks, parts = self.background, self.kernel.replica
         self.hinted_handoff, self.cleanup = tasks.hinted_handoff, tasks.cleanup
         self.disk_recovery, self.transfer = tasks.disk_recovery, tasks.transfer
@@ -454,7 +454,7 @@ class TestNode(InspectableNode):
 
     @property
     def swim(self) -> SwimMachine:
-        return self.view._swim
+        return self.view.gossip.swim
 
     def liveness(self) -> dict[str, str]:
         """Return what this node believes of the others."""
@@ -476,8 +476,8 @@ class TestNode(InspectableNode):
     @property
     def corrupt(self) -> list[str]:
         """The kinds of all corrupt data that this process has found, in alphabetical order."""
-        found = {kind: self.metrics._corrupt.labels(kind)._value.get() for kind in CORRUPTION_KINDS}
-        return [kind for kind in sorted(found) for _ in range(int(found[kind]))]
+        count = self.metrics.count_corrupt
+        return [kind for kind in sorted(CORRUPTION_KINDS) for _ in range(count(kind))]
 
     def held(self, key: str, bucket: str = "b") -> Record:
         """Return the record of a key on this node, with the hints it holds."""

@@ -51,7 +51,7 @@ class CommandedCluster(Cluster):
 
     def request(self, request: bytes, at: str = "") -> Response:
         """Send a request to a node, and return the response whatever its status."""
-        return self._exchange(self.world.address(at or self._find_active_node()), request, 30.0)
+        return self.exchange(self.world.address(at or self._find_active_node()), request, 30.0)
 
     def lose(self, *hosts: str) -> None:
         """Destroy machines with their disks, and wait until the others have noticed."""
@@ -99,7 +99,7 @@ class CommandedCluster(Cluster):
         fields = [(k.encode(), v.encode()) for k, v in headers.items() if k != "Content-Length"]
         request = request_bytes(method.encode(), target.encode(), fields, b"".join(body or ()))
         url = urlsplit(node)
-        response = self._exchange((url.hostname, url.port), request, timeout_s)
+        response = self.exchange((url.hostname, url.port), request, timeout_s)
         if response.failed:
             cause = ConnectionRefusedError() if response.failed == "refused" else TimeoutError()
             raise NetworkError(cause, is_sent=response.sent)
@@ -108,9 +108,9 @@ class CommandedCluster(Cluster):
         raw = HTTPResponse(BytesIO(response.body), received, response.status, preload_content=False)
         return StreamedResponse(node, raw)
 
-    def _exchange(self, address: Any, request: bytes, timeout_s: float) -> Response:
+    def exchange(self, address: Any, request: bytes, timeout_s: float) -> Response:
         is_head = request.startswith(b"HEAD")
         while True:
-            pending = self._client.send(address, request, head=is_head, timeout_s=timeout_s)
+            pending = self.http_client.send(address, request, head=is_head, timeout_s=timeout_s)
             if not (response := self.world.schedule.wait(pending)).stale:
                 return response

@@ -84,7 +84,7 @@ class Handler(BaseHTTPRequestHandler):
         elif url.path == "/v1/events" and "past" not in given:
             self._stream()
         else:
-            told = self._told(parts, given)
+            told = self.make_answer(parts, given)
             self._answer(404 if told is None else 200, told or {"detail": "There is no such page."})
 
     def do_POST(self) -> None:
@@ -108,7 +108,7 @@ class Handler(BaseHTTPRequestHandler):
             cluster.demo[name] = "running"
             cluster.join(name)
 
-    def _told(self, parts: list[str], given: dict[str, str]) -> Any:
+    def make_answer(self, parts: list[str], given: dict[str, str]) -> Any:
         cluster = self.server.cluster
         match parts:
             case ["v1", "events"]:

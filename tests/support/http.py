@@ -152,8 +152,8 @@ class Client:
     def _settle(self) -> None:
         """Let the channel handle all pipelined requests that are due."""
         self._work()
-        while self.channel._is_next_request_due:
-            self.channel._run_scheduled_request()
+        while self.channel.is_next_request_due:
+            self.channel.run_scheduled_request()
             self._work()
 
     def expects(self, data: bytes) -> None:

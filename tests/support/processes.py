@@ -185,7 +185,7 @@ class Process(LaunchedProcess):
         self.conf = folder / f"{name}.yaml"
         self.command: Sequence[str] = ()
         """The command that starts the process, such as `TWISTD`. Without one the node is forked."""
-        self._settings = settings
+        self.settings = settings
 
     def configure(self, seeds: Sequence[int]) -> None:
         """Write the node's configuration file. `seeds` are cluster ports."""
@@ -199,7 +199,7 @@ class Process(LaunchedProcess):
             # With this profile, nodes find each other and notice a death in about a second.
             "gossip": {"profile": "local"},
         }
-        self.conf.write_text(yaml.safe_dump(merge_settings(told, self._settings)))
+        self.conf.write_text(yaml.safe_dump(merge_settings(told, self.settings)))
 
     def start(self) -> None:
         """Start the process. Its log is appended to the old one."""

@@ -103,7 +103,7 @@ class Ledger:
 @contextmanager
 def watched() -> Iterator[Ledger]:
     """Record every layout that a node uses, and check at the end that they do not conflict."""
-    ledger, take = Ledger(), LayoutService._apply
+    ledger, take = Ledger(), LayoutService.apply
 
     def noted(self: LayoutService, layout: Layout) -> None:
         if layout.version:
@@ -111,6 +111,6 @@ def watched() -> Iterator[Ledger]:
             seen.setdefault(layout, set()).add(self.me.name)
         take(self, layout)
 
-    with patch.object(LayoutService, "_apply", noted):
+    with patch.object(LayoutService, "apply", noted):
         yield ledger
     ledger.check()

@@ -41,7 +41,7 @@ class CommandedS3Cluster(S3Cluster):
         node = f"http://{LOOPBACK}:{API_PORT}"  # Elsewhere, a credential needs TLS.
         session.login = NO_LOGIN._replace(node=node, key=key, admin_token="" if key else ADMIN)
         self.requests = []
-        return run_command(session, self._send, line, stdin, variables)
+        return run_command(session, self.send_to_node, line, stdin, variables)
 
     def succeed(self, line: str, stdin: str | bytes = "", **variables: str) -> Result:
         result = self.dynamo(line, stdin, **variables)
@@ -67,7 +67,7 @@ class CommandedS3Cluster(S3Cluster):
             method, path, body, {"Authorization": f"Bearer {token}", **fields}, port=S3_PORT
         )
 
-    def _send(
+    def send_to_node(
         self,
         node: str,
         method: str,

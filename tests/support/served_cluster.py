@@ -45,9 +45,9 @@ class ServedCluster(Cluster):
 
     def fill(self, bucket: str, *keys: str) -> None:
         """Create a bucket with small files."""
-        self._send_request("", requests.put_bucket(bucket, BucketProperties()), (201,))
+        self.send_request("", requests.put_bucket(bucket, BucketProperties()), (201,))
         for key in keys:
-            self._send_request(
+            self.send_request(
                 "", requests.object_request(b"PUT", bucket, key, {}, [], b"text"), range(200, 300)
             )
 

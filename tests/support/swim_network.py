@@ -137,7 +137,7 @@ class SwimNetwork(Agenda):
             node, others = self.nodes[name], tuple(m for m in members if m.name != name)
             sender = MemberId(others[0].name, others[0].identity, others[0].incarnation)
             node.swim.receive_state(self.now, State("test", sender, others))
-            node.swim._disseminator.rumours.clear()
+            node.swim.disseminator.rumours.clear()
             self._arm(node)
         self.run(2 * self.settings.probe_interval)
         self.seen.clear()
@@ -264,7 +264,7 @@ class SwimNetwork(Agenda):
     def _do(self, node: Node, effect: Effect) -> None:
         match effect:
             case SendDatagram():
-                self._send(node, effect)
+                self.send_datagram(node, effect)
             case StartPushPull():
                 self._exchange(node, effect.address)
             case ProbeByStream():
@@ -284,7 +284,7 @@ class SwimNetwork(Agenda):
                 node.stopped = effect.cause
                 node.running = False
 
-    def _send(self, node: Node, effect: SendDatagram) -> None:
+    def send_datagram(self, node: Node, effect: SendDatagram) -> None:
         assert node.disk.get("incarnation", 0) >= effect.message.origin.incarnation
         data = node.codec.encode(effect.message)
         assert len(data) <= DATAGRAM_BYTES_MAX

@@ -53,11 +53,6 @@ class Node:
     stalled: float = 0.0
 
 
-def count_pending_updates(swim: SwimMachine) -> int:
-    """Return the number of updates that still have to be gossiped."""
-    return len(swim._disseminator.rumours)
-
-
 def check_invariants(node: Node, now: float) -> None:
     """Check what must hold after each call on a machine.
 
@@ -66,7 +61,7 @@ def check_invariants(node: Node, now: float) -> None:
     """
     swim = node.swim
     assert swim.me.liveness in (Liveness.ALIVE, Liveness.LEFT), "believes itself dead"
-    assert count_pending_updates(swim) <= QUEUE_MAX
+    assert swim.pending_updates <= QUEUE_MAX
     assert swim.wake_at >= now, "an alarm was set in the past"
     members = swim.members()
     if members == node.checked:
@@ -87,7 +82,7 @@ def check_verdict(node: Node, effect: MemberChanged, now: float) -> None:
     """
     if "suspected for" in effect.cause:
         begun, count = node.suspected[effect.member.name]
-        settings = node.swim._local.settings
+        settings = node.swim.settings
         low, _ = suspicion.timeout_bounds(settings, max(1, count - 1))
         low *= settings.refused_share if effect.member.name in node.refused else 1
         assert now - node.stalled - begun >= low - 1e-2, effect

@@ -30,7 +30,7 @@ def test_cached_text_is_parsed_once() -> None:
 
 @pytest.mark.parametrize(
     "read",
-    [bucket_rules._parse_rules, patterns._compile_glob, lifecycle._decode_cached],
+    [bucket_rules.parse_rules, patterns.compile_glob, lifecycle.decode_cached],
     ids=["policies", "patterns", "expiry"],
 )
 def test_cache_memory_stays_bounded_for_long_texts(read: Any) -> None:

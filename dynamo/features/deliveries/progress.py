@@ -55,12 +55,12 @@ class DeliveryCheckpointStore:
     delivery: Delivery
 
     @property
-    def _key(self) -> str:
+    def key(self) -> str:
         return f"{CHECKPOINT_PREFIX}{self.delivery.kind}/{self.delivery.id}"
 
     async def load(self) -> tuple[DeliveryProgress, list[Change]]:
         """Return the checkpoint, or the initial position, and the changes awaiting retry."""
-        read_result = await self.coordinator.get(self.bucket, self._key, options=_OPTIONS)
+        read_result = await self.coordinator.get(self.bucket, self.key, options=_OPTIONS)
         if not read_result.record.siblings():
             delivery = self.delivery
             return DeliveryProgress(position=delivery.start, since_ms=delivery.created_ms), []
@@ -80,7 +80,7 @@ class DeliveryCheckpointStore:
             is_counted=True,  # Bypass the quota, so that a full bucket still reports deletes.
             is_plain=True,
         )
-        await self.coordinator.put(PutRequest(self.bucket, self._key, upload, options=_OPTIONS))
+        await self.coordinator.put(PutRequest(self.bucket, self.key, upload, options=_OPTIONS))
 
     async def delete(self) -> None:
-        await self.coordinator.delete(self.bucket, self._key, options=_OPTIONS)
+        await self.coordinator.delete(self.bucket, self.key, options=_OPTIONS)

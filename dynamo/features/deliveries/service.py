@@ -100,7 +100,7 @@ class DeliveryService:
         """The deliveries of each bucket that has any."""
         self._assignees: dict[_DeliveryJob, str] = {}
         """The member that runs each delivery, "" if none can."""
-        self._workers: dict[_DeliveryJob, DeliveryWorker] = {}
+        self.workers: dict[_DeliveryJob, DeliveryWorker] = {}
         self._polled_members: list[str] = []
         """The members to poll: those that run a delivery, or rank above the one that does."""
         self._last_replies: dict[str, DeliveriesReply] = {}
@@ -125,7 +125,7 @@ class DeliveryService:
         """Stop all workers, and wait briefly for their checkpoints."""
         self._is_running = False
         self._timer.stop()
-        for job in list(self._workers):
+        for job in list(self.workers):
             self._stop_worker(job)
         if self._work:
             await DeferredList(list(self._work)).addTimeout(
@@ -170,7 +170,7 @@ class DeliveryService:
 
     def local_statuses(self, bucket: str = "") -> Iterator[DeliveryStatus]:
         """Yield the state of the deliveries that this member runs, of a bucket or of all."""
-        for job, worker in self._workers.items():
+        for job, worker in self.workers.items():
             if bucket in ("", job.bucket):
                 yield worker.make_status()
 
@@ -277,14 +277,14 @@ class DeliveryService:
                     self._assignees[job] = name
                     break
         self._polled_members = sorted(members_to_poll - {view.name})
-        for job in [job for job in self._workers if self._assignees.get(job) != view.name]:
+        for job in [job for job in self.workers if self._assignees.get(job) != view.name]:
             self._stop_worker(job)
         local_jobs = [job for job, member in self._assignees.items() if member == view.name]
         self._context.page_size = min(
             PAGE_MAX, max(SHARE_MIN, CHANGES_MAX // max(1, len(local_jobs)))
         )
         for job in local_jobs:
-            if job not in self._workers:
+            if job not in self.workers:
                 self._start_worker(job)
 
     def _start_worker(self, job: _DeliveryJob) -> None:
@@ -294,12 +294,12 @@ class DeliveryService:
         scheduler.concurrency_limit = kind.concurrency_limits[delivery.target]
         sender = kind.make_sender(self._buckets.get(job.bucket), delivery)
         record = DeliveryCheckpointStore(self._coordinator, job.bucket, delivery)
-        worker = self._workers[job] = DeliveryWorker(self._context, record, sender, scheduler)
+        worker = self.workers[job] = DeliveryWorker(self._context, record, sender, scheduler)
         worker.start()
 
     def _stop_worker(self, job: _DeliveryJob) -> None:
         """Stop a worker. Save its checkpoint, or delete it if the delivery was removed."""
-        worker = self._workers.pop(job)
+        worker = self.workers.pop(job)
         worker.stop()
         if job.bucket_id in self._buckets.live:
             is_configured = any(

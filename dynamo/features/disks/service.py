@@ -167,7 +167,7 @@ class DiskService:
         try:
             stored_list = await in_thread(partial(self.folders.read_disk_list, self.data_dir))
             paths = filter(None, (change.add, "/", str(self.data_dir)))
-            probes = {path: await self._probe(path) for path in paths}
+            probes = {path: await self.probe_folder(path) for path in paths}
             if change.add is not None:
                 await self._reject_duplicate(
                     change.add, probes[change.add], stored_list or DiskList()
@@ -247,7 +247,7 @@ class DiskService:
         for disk in disk_list.disks:
             if not has_label_of(disk, probe) or disk.folder == folder:
                 continue
-            original = await self._probe(disk.folder)
+            original = await self.probe_folder(disk.folder)
             if original is TIMED_OUT_PROBE or has_label_of(
                 disk, original
             ):  # A slow disk is still mounted.
@@ -257,7 +257,7 @@ class DiskService:
                     f"use it in its place, unmount {disk.folder} first.",
                 )
 
-    def _probe(self, folder: str) -> Deferred[DiskProbeResult]:
+    def probe_folder(self, folder: str) -> Deferred[DiskProbeResult]:
         reactor = self.kernel.env.reactor
         probe = Deferred[DiskProbeResult]()
         self.folders.probe_in_thread(folder, partial(reactor.callFromThread, probe.callback))

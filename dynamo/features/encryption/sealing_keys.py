@@ -57,6 +57,11 @@ class SealingKeyring:
     def __attrs_post_init__(self) -> None:
         self.buckets.table.watch_entries(self._on_entry)
 
+    @property
+    def wrapped_keys(self) -> list[bytes]:
+        """The stored sealing keys, each encrypted with a secret of the cluster."""
+        return list(self._wrapped_keys.values())
+
     def _on_entry(self, entry: Bucket) -> None:
         if entry.name.startswith(SEALING):
             self._wrapped_keys[entry.name] = entry.properties.entry

@@ -77,7 +77,7 @@ SWEEP_INTERVAL_S = 30.0
 
 
 @attrs.define
-class _BucketSweep:
+class BucketSweep:
     """The progress in freeing the fragments of a deleted bucket."""
 
     start: bytes = b""
@@ -109,7 +109,7 @@ class FragmentCollector(Task):
     _awaits_removal: bool = attrs.field(default=False, init=False)
     _review_at: float = attrs.field(default=0.0, init=False)
     _sequence: int = attrs.field(default=0, init=False)
-    _drained_buckets: dict[bytes, _BucketSweep] = attrs.field(factory=dict, init=False)
+    drained_buckets: dict[bytes, BucketSweep] = attrs.field(factory=dict, init=False)
     """Deleted buckets of which no member has a record."""
 
     def __attrs_post_init__(self) -> None:
@@ -134,7 +134,7 @@ class FragmentCollector(Task):
         records = self.plans.records
         deleted_buckets = filter(
             records.buckets.purged.includes,
-            self.plans.watched_buckets.keys() - self._drained_buckets.keys(),
+            self.plans.watched_buckets.keys() - self.drained_buckets.keys(),
         )
         if any(
             any(fragment_rows.scan_row_keys(records.engine.view(), bucket_id))
@@ -194,7 +194,7 @@ class FragmentCollector(Task):
         has_reported = await self.set_aside.report_released()
         try:
             has_reported |= await self._review_orphans()
-            has_freed = await self._purge_deleted_buckets() or await self._run_purge_round()
+            has_freed = await self.purge_deleted_buckets() or await self._run_purge_round()
             if not self.candidates:
                 await self.orphans.store_shards()
         except DynamoError as error:
@@ -233,7 +233,7 @@ class FragmentCollector(Task):
         for content in sequences:  # Rotate, so that failing candidates block no others.
             self.candidates[content] = self.candidates.pop(content)
         states = await self._survey_contents(list(sequences))
-        await self._release_leavers(members, states)
+        await self.release_leavers(members, states)
         batch = [
             content
             for content, state in states.items()
@@ -262,7 +262,7 @@ class FragmentCollector(Task):
                 del self.candidates[content]
         return bool(settled_contents)
 
-    async def _release_leavers(
+    async def release_leavers(
         self, members: list[str], states: dict[Content, ContentState]
     ) -> None:
         """Let decommissioned members drop their fragments of unreadable orphans.
@@ -362,7 +362,7 @@ class FragmentCollector(Task):
 
         return records.submit(job, frees_space=True)
 
-    async def _purge_deleted_buckets(self) -> bool:
+    async def purge_deleted_buckets(self) -> bool:
         """Delete some fragments of a deleted bucket. Return True if there may be more."""
         plans = self.plans
         records = self.plans.records
@@ -372,10 +372,10 @@ class FragmentCollector(Task):
         ]:
             if not any(fragment_rows.scan_row_keys(records.engine.view(), bucket_id)):
                 plans.forget(bucket_id)
-                self._drained_buckets.pop(bucket_id, None)
-            elif bucket_id not in self._drained_buckets:
+                self.drained_buckets.pop(bucket_id, None)
+            elif bucket_id not in self.drained_buckets:
                 pending_buckets.append(bucket_id)
-            elif await self._sweep_bucket(bucket_id, self._drained_buckets[bucket_id]):
+            elif await self.sweep_bucket(bucket_id, self.drained_buckets[bucket_id]):
                 return True
         if not pending_buckets or plans.down_members(members := plans.all_members()):
             return False
@@ -384,22 +384,22 @@ class FragmentCollector(Task):
         replies = await gather_results(plans.view.replica(name).call(op) for name in members)
         member_votes = [reply.yes for reply in replies]
         drained_buckets = {
-            bucket_id: _BucketSweep()
+            bucket_id: BucketSweep()
             for bucket_id, *votes in zip(op.bucket_ids, *member_votes, strict=False)
             if all(votes)
         }
         if plans.view.layout == layout:
-            self._drained_buckets |= drained_buckets
+            self.drained_buckets |= drained_buckets
         return bool(drained_buckets)
 
-    async def _sweep_bucket(self, bucket_id: bytes, sweep: _BucketSweep) -> bool:
+    async def sweep_bucket(self, bucket_id: bytes, sweep: BucketSweep) -> bool:
         """Free a page of a deleted bucket's fragments. Return False if that has to wait."""
         records = self.plans.records
         now = self.rounds.clock.seconds()
         if now < sweep.due_at or self.plans.down_members(self.rounds.participants()):
             return False
         page = await self.plans.records.read_in_thread(
-            lambda view: _read_contents(view, bucket_id, sweep.start)
+            lambda view: read_contents(view, bucket_id, sweep.start)
         )
         states = await self.survey.collect([*filter(None, page.values())])
         needed_contents = {content for content, state in states.items() if state.is_set_aside}
@@ -410,7 +410,7 @@ class FragmentCollector(Task):
         return True
 
 
-def _read_contents(view: View, bucket_id: bytes, start: bytes) -> dict[bytes, Content | None]:
+def read_contents(view: View, bucket_id: bytes, start: bytes) -> dict[bytes, Content | None]:
     """Return a page of a bucket's fragment rows, each with its content unless it is corrupt."""
     page: dict[bytes, Content | None] = {}
     chunk_count = 0

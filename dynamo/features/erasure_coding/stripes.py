@@ -128,7 +128,7 @@ class StripeCoder:
             ]:
                 raise MissingChunks(tuple(missing_digests))
             self.readers.decoded_count += op.index < op.k
-            return await self.readers.in_thread(partial(_compute_for_peer, op, inputs))
+            return await self.readers.in_thread(partial(compute_reply, op, inputs))
 
     async def _reserve_memory(self, k: int, chunk_bytes: int) -> MemoryLease:
         """Reserve memory for a stripe, ISA-L's copy of it, and the result."""
@@ -182,7 +182,7 @@ def _choose_computing_peer(
     return helper, ComputeChunk(k, index, tuple(sources), size, fragment.chunk_bytes)
 
 
-def _compute_for_peer(op: ComputeChunk, inputs: dict[int, bytes]) -> ComputedReply:
+def compute_reply(op: ComputeChunk, inputs: dict[int, bytes]) -> ComputedReply:
     if op.index < op.k:
         padding = dict.fromkeys(range(len(inputs), op.k), b"")
         return ComputedReply(compute_chunk(inputs | padding, op.index)[: op.size])

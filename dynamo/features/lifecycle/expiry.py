@@ -87,7 +87,7 @@ class FileExpirer:
         """
         client_left = require_recent_read(self.coordinator.clock)
         bucket = await self.coordinator.find_bucket(bucket_name)
-        review = self._start_review(bucket)
+        review = self.start_review(bucket)
         has_successor = False
         for file in await self._read_versions(bucket, key, [version_id], successors):
             action = review.review(file)
@@ -124,7 +124,7 @@ class FileExpirer:
         except NoSuchBucket:
             return
 
-    def _start_review(self, bucket: Bucket) -> FileExpiryEvaluator:
+    def start_review(self, bucket: Bucket) -> FileExpiryEvaluator:
         rules = decode_rules(bucket.properties.document(LIFECYCLE))
         versioning = versioning_of(bucket.properties)
         return FileExpiryEvaluator(rules, versioning, self.coordinator.wall_ms(), self.day_ms)
@@ -133,7 +133,7 @@ class FileExpirer:
         """Return a file's current version and its action if one is due, from a quorum read."""
 
         async def find_due_change(merge: MergedScan) -> _Change | None:
-            review = self._start_review(bucket)
+            review = self.start_review(bucket)
             versions = VersionScan(
                 merge, VersionSorter(latest_null=max_null_stamp(bucket.properties))
             )

@@ -91,7 +91,7 @@ class LifecycleRule(msgspec.Struct, frozen=True, omit_defaults=True):
     the minimum on which restores rely. Earlier releases ignore this field, and act the same."""
 
 
-_decode_cached = ParseCache(msgspec.json.Decoder(tuple[LifecycleRule, ...]).decode)
+decode_cached = ParseCache(msgspec.json.Decoder(tuple[LifecycleRule, ...]).decode)
 
 
 def encode_rules(rules: Sequence[LifecycleRule]) -> str:
@@ -99,7 +99,7 @@ def encode_rules(rules: Sequence[LifecycleRule]) -> str:
 
 
 def decode_rules(text: str) -> tuple[LifecycleRule, ...]:
-    return _decode_cached(text) if text else ()
+    return decode_cached(text) if text else ()
 
 
 def add_days(start_ms: int, days: int, day_ms: int = DAY_MS) -> int:

@@ -145,13 +145,13 @@ class LifecycleTask(Task):
 
     _failed_scans: dict[bytes, _ScanFailureStreak] = attrs.field(factory=dict)
     _current_scan: _BucketScan | None = None
-    _expiry: FileExpirer = attrs.field(init=False)
+    expiry: FileExpirer = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._expiry = FileExpirer(self.coordinator, max(1, round(self.day_s * 1000)), self.audit)
+        self.expiry = FileExpirer(self.coordinator, max(1, round(self.day_s * 1000)), self.audit)
         self._cursors = read_cursors(self.records.engine.view())
         self._stored_ids = set(self._cursors)
-        self.idle_s = min(IDLE_MAX_S, self._expiry.day_ms / 1000 / RETRIES_A_DAY)
+        self.idle_s = min(IDLE_MAX_S, self.expiry.day_ms / 1000 / RETRIES_A_DAY)
 
     def progress(self) -> tuple[int, int | None]:
         return self.handled_count, None
@@ -198,7 +198,7 @@ class LifecycleTask(Task):
         if bucket.bucket_id in self._requested_ids:
             return True
         # The upper bound matters if the clock was set back.
-        return not 0 < cursor.next_ms - self.coordinator.wall_ms() <= self._expiry.day_ms
+        return not 0 < cursor.next_ms - self.coordinator.wall_ms() <= self.expiry.day_ms
 
     def _start_scan(self, bucket: Bucket) -> _BucketScan:
         """Start a scan of a bucket, or resume an unfinished one."""
@@ -210,7 +210,7 @@ class LifecycleTask(Task):
             self._cursors[bucket.bucket_id] = cursor
             self._requested_ids.discard(bucket.bucket_id)
         rules = decode_rules(bucket.properties.document(LIFECYCLE))
-        reads_all = (now_ms // self._expiry.day_ms + 1) % ABANDONED_DAYS == 0
+        reads_all = (now_ms // self.expiry.day_ms + 1) % ABANDONED_DAYS == 0
         prefixes = [b""] if reads_all else _scan_prefixes(rules)
         return _BucketScan(bucket, rules, prefixes, cursor, now_ms, cursor.after or b"")
 
@@ -218,22 +218,22 @@ class LifecycleTask(Task):
         """Apply the rules to the next page of records, and move the cursor."""
         bucket = scan.bucket
         corrupt_keys = set[bytes]()
-        page = await self.records.preloader.call(partial(self._read_page, scan, corrupt_keys))
+        page = await self.records.preloader.call(partial(self.read_page, scan, corrupt_keys))
         is_last = len(page) < STEP_RECORDS
         is_short = is_last and not scan.after
-        if is_short or self._expiry.day_ms != DAY_MS:
+        if is_short or self.expiry.day_ms != DAY_MS:
             self._schedule_rescan(scan, inf)
         candidates, uploads = self._find_due_expirations(scan, page, corrupt_keys)
         for candidate in candidates:
             if not scan.has_given_up(candidate.key):
                 if candidate.version_id:
-                    expiration = self._expiry.expire_noncurrent(bucket.name, *candidate)
+                    expiration = self.expiry.expire_noncurrent(bucket.name, *candidate)
                 else:
-                    expiration = self._expiry.expire_current(bucket.name, candidate.key)
+                    expiration = self.expiry.expire_current(bucket.name, candidate.key)
                 await self._try_expiration(scan, candidate.key, expiration)
         for upload in uploads:
             await self._try_expiration(
-                scan, upload[0], self._expiry.abort_upload(bucket.name, *upload)
+                scan, upload[0], self.expiry.abort_upload(bucket.name, *upload)
             )
         if is_last:
             self._record_outcome(scan)
@@ -281,11 +281,11 @@ class LifecycleTask(Task):
 
     def _schedule_rescan(self, scan: _BucketScan, delay_s: float) -> None:
         """Bring the next scan forward, to at least `RETRIES_A_DAY` scans a day."""
-        delay_ms = round(min(delay_s * 1000, self._expiry.day_ms // RETRIES_A_DAY))
+        delay_ms = round(min(delay_s * 1000, self.expiry.day_ms // RETRIES_A_DAY))
         next_ms = min(scan.cursor.next_ms, self.coordinator.wall_ms() + delay_ms)
         scan.cursor = scan.cursor._replace(next_ms=next_ms)
 
-    def _read_page(self, scan: _BucketScan, corrupt_keys: set[bytes]) -> list[tuple[bytes, Record]]:
+    def read_page(self, scan: _BucketScan, corrupt_keys: set[bytes]) -> list[tuple[bytes, Record]]:
         """Read the next records under the scan's prefixes, in a reader thread."""
         ranges = (
             self.records.scan(scan.bucket.bucket_id, scan.after, prefix, corrupt_keys)
@@ -332,7 +332,7 @@ class LifecycleTask(Task):
             if self._is_responsible(scan.bucket, version.key):
                 versioning = versioning_of(scan.bucket.properties)
                 scan.review = FileExpiryEvaluator(
-                    scan.rules, versioning, self.coordinator.wall_ms(), self._expiry.day_ms
+                    scan.rules, versioning, self.coordinator.wall_ms(), self.expiry.day_ms
                 )
         if scan.review is None:
             return candidates
@@ -347,7 +347,7 @@ class LifecycleTask(Task):
         """Return True if a multipart upload has expired and this node is responsible for it."""
         key, _, initiated_ms = upload
         is_due = is_upload_expired(
-            scan.rules, key, initiated_ms, self.coordinator.wall_ms(), self._expiry.day_ms
+            scan.rules, key, initiated_ms, self.coordinator.wall_ms(), self.expiry.day_ms
         )
         return is_due and self._is_responsible(scan.bucket, name)
 

@@ -103,7 +103,7 @@ class TargetCopyImporter:
             return
         if copy.is_marker:
             marker = Upload(body=BufferedBody(b""), meta={DELETE_MARKER: ""}, is_plain=True)
-            await self._import_version(original, marker, stamp, "")
+            await self.import_version(original, marker, stamp, "")
             return
         target = self.uploader.target
         head = await target.head(key, copy.target_version)
@@ -121,11 +121,11 @@ class TargetCopyImporter:
                 notes={TAGS: encode_tags(tags.items())} if tags else {},
                 key=b"" if ENCRYPTION in head.headers else None,
             )
-            await self._import_version(
+            await self.import_version(
                 original, upload, stamp, etag if _ETAG.fullmatch(etag) else None
             )
 
-    async def _import_version(
+    async def import_version(
         self, original: SourceVersion, upload: Upload, stamp: int, etag: str | None
     ) -> None:
         assert original.read_result is not None

@@ -127,9 +127,7 @@ class ClusterSyncBatch:
         resends: list[_PendingResend] = []
         for start in range(0, len(originals), OFFERS_MAX):
             batch = originals[start : start + OFFERS_MAX]
-            replies = await self._send_offers(
-                [self._first_offer(original) for _, original in batch]
-            )
+            replies = await self.send_offers([self._first_offer(original) for _, original in batch])
             if any(reply.has_mirrors not in (None, self.greeting.has_mirrors) for reply in replies):
                 raise HandshakeOutdated(
                     "The mirror configuration of the target bucket has changed.", is_down=True
@@ -318,7 +316,7 @@ class ClusterSyncBatch:
         full_offers = [outcome for outcome in outcomes if outcome is not None]
         if not full_offers:
             return
-        replies = await self._send_offers([offer for _, offer in full_offers])
+        replies = await self.send_offers([offer for _, offer in full_offers])
         for (original, offer), reply in zip(full_offers, replies, strict=True):
             await self._isolate_failure(original, self._finish_transfer(original, offer, reply))
 
@@ -383,9 +381,9 @@ class ClusterSyncBatch:
             async with read_payload(pieces, stop - start, memory) as body:
                 await self.target.put_part(offer.key, reply.upload_id, number, body)
             del body
-        return (await self._send_offers([offer]))[0]
+        return (await self.send_offers([offer]))[0]
 
-    async def _send_offers(self, offers: list[Offer]) -> list[Reply]:
+    async def send_offers(self, offers: list[Offer]) -> list[Reply]:
         request = Offers(site=self.site, offers=offers, is_trial=self._is_dry_run)
         body = make_payload(msgspec.msgpack.encode(request))
         joins_parts = any(offer.pieces >= LONG_JOIN_PARTS for offer in offers)

@@ -80,7 +80,7 @@ class HostSupervisor(Service):
         self._reactor = reactor
         self._relay = relay
         self._in_thread = in_thread
-        self._children: dict[int, WorkerProcess] = {}
+        self.children: dict[int, WorkerProcess] = {}
         self._started_at: dict[int, float] = {}
         self._exit_counts: dict[int, int] = {}
         """Consecutive exits, by process index."""
@@ -95,7 +95,7 @@ class HostSupervisor(Service):
         self._token = secrets.token_hex(8)
         self._has_started = self._is_startup_wait_over = False
         self._stopped: Deferred[None] | None = None
-        self._heartbeat = Repeater(reactor, self._send_heartbeats)
+        self._heartbeat = Repeater(reactor, self.send_heartbeats)
         self._timers: dict[int | str, IDelayedCall] = {}
         self.on_started: Callable[[], object] = lambda: None
         """Called when all processes have started, and the ports are open."""
@@ -123,7 +123,7 @@ class HostSupervisor(Service):
         self._cancel_timers()
         self._roster.stop()
         self._relay.min_level = LogLevel.warn  # Otherwise each worker logs every other's shutdown.
-        for child in self._children.values():
+        for child in self.children.values():
             child.signal(signal.SIGTERM)
         limits = self._host.config.limits
         self._set_timer(
@@ -143,7 +143,7 @@ class HostSupervisor(Service):
     def _client_workers(self) -> list[WorkerProcess]:
         """Return the running processes that may accept client connections."""
         indexes = self._roster.client_processes()
-        return [c for i, c in sorted(self._children.items()) if i in indexes and c.is_serving]
+        return [c for i, c in sorted(self.children.items()) if i in indexes and c.is_serving]
 
     def _start_process(self, index: int) -> None:
         """Start a process, or resume the interrupted deletion of its directory."""
@@ -174,7 +174,7 @@ class HostSupervisor(Service):
         self._reconcile()
 
     def _spawn(self, index: int) -> None:
-        child = self._children[index] = WorkerProcess(index, self._relay, self._child_changed)
+        child = self.children[index] = WorkerProcess(index, self._relay, self._child_changed)
         self._started_at[index] = self._reactor.seconds()
         try:
             child.spawn(self._reactor, chain(*self._lanes.handles.values()))
@@ -185,13 +185,13 @@ class HostSupervisor(Service):
 
     def _child_changed(self, child: WorkerProcess) -> None:
         if child.exit_description:
-            self._children.pop(child.index, None)
+            self.children.pop(child.index, None)
             if self.running:
                 self._handle_exit(child)
         self._reconcile()
 
     def _reconcile(self) -> None:
-        children = list(self._children.values())
+        children = list(self.children.values())
         is_idle = all(child.is_finished for child in children)
         for child in children:
             if child.is_finished and (self.running or is_idle):
@@ -201,8 +201,8 @@ class HostSupervisor(Service):
                 self._lanes.refuse_connections()
             self._end_if_stopped()
             return
-        self._roster.observe(self._children)
-        primary = self._children.get(0)
+        self._roster.observe(self.children)
+        primary = self.children.get(0)
         desired_indexes = self._roster.desired_processes()
         disks = self._roster.disks()
         # Other workers must not touch the data directory until the primary has validated it.
@@ -224,13 +224,13 @@ class HostSupervisor(Service):
                         self._host, index, is_private, self._token, disks, own_disk, lanes
                     )
                 )
-        self._assign_listeners()
+        self.assign_listeners()
         for index in sorted(desired_indexes):
-            if self.running and index not in self._children and index not in self._suspended:
+            if self.running and index not in self.children and index not in self._suspended:
                 self._start_process(index)
         self._check_started()
 
-    def _assign_listeners(self) -> None:
+    def assign_listeners(self) -> None:
         """Distribute the listening sockets among the workers that can do most. If none can do
         anything, one serves errors."""
         workers = self._client_workers()
@@ -254,7 +254,7 @@ class HostSupervisor(Service):
         for position, child in enumerate(acceptors):
             lanes = range(position, self._lanes.count, len(acceptors))
             child.send_command(supervisor_messages.Listen(tuple(lanes)))
-        for child in self._children.values() if acceptors else ():
+        for child in self.children.values() if acceptors else ():
             if child.has_listeners and child not in acceptors:
                 child.send_command(supervisor_messages.Listen(()))
 
@@ -353,10 +353,10 @@ class HostSupervisor(Service):
         self.running = False
         self.on_refused(f"{self._node.name} cannot start: {reason}")
 
-    async def _send_heartbeats(self) -> float:
+    async def send_heartbeats(self) -> float:
         self._heartbeats += 1
         self._check_starvation()
-        for child in list(self._children.values()):
+        for child in list(self.children.values()):
             if child.status is None:
                 continue  # Startup has no timeout, since rebuilding a large store is slow.
             self._last_served = self._heartbeats
@@ -367,7 +367,7 @@ class HostSupervisor(Service):
             if child.missed_heartbeats == STALLED_HEARTBEATS:
                 self._reconcile()
             elif self.running:
-                self._kill_if_hung(child)
+                self.kill_if_hung(child)
         if self._heartbeats == self._last_served + UNSERVED_HEARTBEATS:
             self._lanes.refuse_connections()
         return HEARTBEAT_S
@@ -376,12 +376,12 @@ class HostSupervisor(Service):
         """Notice a worker that is stalled although it can run. It cannot report that itself."""
         if self._heartbeats >= self._starved_until:
             self._starved_s = 0.0
-        for child in self._children.values():
+        for child in self.children.values():
             if child.is_stalled and child.check_runnable():
                 self._starved_s = child.missed_heartbeats * HEARTBEAT_S
                 self._starved_until = self._heartbeats + STARVED_HEARTBEATS
 
-    def _kill_if_hung(self, child: WorkerProcess) -> None:
+    def kill_if_hung(self, child: WorkerProcess) -> None:
         """Kill a hung worker. One that its own disk blocks times out sooner, if another can take
         its clients."""
         stalled_s = child.missed_heartbeats * HEARTBEAT_S
@@ -395,7 +395,7 @@ class HostSupervisor(Service):
             child.signal(signal.SIGKILL)
 
     def _kill_all(self) -> None:
-        for child in self._children.values():
+        for child in self.children.values():
             log.error(
                 "Process {number} did not stop in time, so it is killed.", number=child.index + 1
             )
@@ -403,11 +403,11 @@ class HostSupervisor(Service):
         self._set_timer("killed", KILLED_S, self._abandon_children)
 
     def _abandon_children(self) -> None:
-        self._children.clear()
+        self.children.clear()
         self._end_if_stopped()
 
     def _end_if_stopped(self) -> None:
-        if self._stopped is not None and not self._children:
+        if self._stopped is not None and not self.children:
             stopped, self._stopped = self._stopped, None
             self._cancel_timers()
             self._heartbeat.stop()

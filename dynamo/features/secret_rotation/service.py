@@ -69,7 +69,7 @@ class SecretRotator:
         self._view = kernel.cluster.view
         self._clock = kernel.env.reactor
         self._poller = Repeater(self._clock, self._poll)
-        self._delivered_secret = ""
+        self.delivered_secret = ""
         """The secret that this member last received from the leader, or generated as leader."""
 
     def handlers(self) -> dict[Any, Any]:
@@ -336,7 +336,7 @@ class SecretRotator:
         return not all(reply and change.is_step_complete(reply.fingerprints) for reply in replies)
 
     def _receive_secret(self, delivery: SecretDelivery) -> SecretsReply:
-        self._delivered_secret = self._unseal(delivery.sealed)
+        self.delivered_secret = self.unseal(delivery.sealed)
         self._poller.wake()
         return self.local_secrets.describe()
 
@@ -344,19 +344,19 @@ class SecretRotator:
         """Return the new secret of a rotation, or "" if this member does not have it."""
         # Release 0.4 stores the secret in the entry even if hosts are excluded.
         if change.sealed_new and host_of(self._view.name) not in change.without:
-            return self._unseal(change.sealed_new)
-        candidates = (self._delivered_secret, *self.local_secrets.current.secrets)
+            return self.unseal(change.sealed_new)
+        candidates = (self.delivered_secret, *self.local_secrets.current.secrets)
         return next((secret for secret in candidates if fingerprint(secret) == change.new), "")
 
     def _apply_step(self, change: SecretChange) -> None:
         self._sealing.require_unlocked()  # A wrong secret must not replace the stored one.
         current_secrets = self.local_secrets.current
-        for_clients = self._unseal(change.sealed_for_clients)
+        for_clients = self.unseal(change.sealed_for_clients)
         target_secrets = secrets_for_step(
             current_secrets, change, self._find_new_secret(change), for_clients
         )
         target_secrets = replace(
-            target_secrets, linked=tuple(map(self._unseal, change.sealed_linked))
+            target_secrets, linked=tuple(map(self.unseal, change.sealed_linked))
         )
         if target_secrets != current_secrets:
             self.local_secrets.apply(target_secrets)
@@ -390,9 +390,9 @@ class SecretRotator:
             delivery = SecretDelivery(await self._seal(secret))
             await query_members(self._view, self._clock, members, delivery, REPLY_TIMEOUT_S)
         else:
-            self._delivered_secret = self._generate_secret(requires_proof=change.requires_proof)
+            self.delivered_secret = self._generate_secret(requires_proof=change.requires_proof)
             await self._compare_and_swap(
-                change, replace(change, new=fingerprint(self._delivered_secret))
+                change, replace(change, new=fingerprint(self.delivered_secret))
             )
 
     def _hosts(self) -> list[str]:
@@ -411,7 +411,7 @@ class SecretRotator:
     async def _seal(self, secret: str) -> bytes:
         return await self._sealing.seal(SECRET_CHANGE, secret)
 
-    def _unseal(self, sealed_secret: bytes) -> str:
+    def unseal(self, sealed_secret: bytes) -> str:
         if not sealed_secret:
             return ""
         if (secret := self._sealing.unseal(SECRET_CHANGE, sealed_secret)) is not None:

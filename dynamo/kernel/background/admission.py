@@ -278,6 +278,11 @@ class RateMeter:
     def __init__(self, now: float, count: int) -> None:
         self._samples = deque([(now, count)])
 
+    @property
+    def sample_count(self) -> int:
+        """The number of counts in memory."""
+        return len(self._samples)
+
     def add_count(self, now: float, count: int) -> None:
         samples = self._samples
         if len(samples) > 1 and now - samples[-2][0] < SAMPLE_INTERVAL_S:

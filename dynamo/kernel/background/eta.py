@@ -24,6 +24,11 @@ class EtaEstimator:
         self._active_s = 0.0
         self._samples = deque([(0.0, units_done)])
 
+    @property
+    def sample_count(self) -> int:
+        """The number of samples in memory."""
+        return len(self._samples)
+
     def add_step(self, duration_s: float, units_done: int) -> None:
         """Record a step's duration and the cumulative progress. A decrease resets the estimate."""
         self._active_s += max(0.0, duration_s)

@@ -105,7 +105,7 @@ class GossipCodec:
         """`sends_open` and `accepts_open` allow plaintext while a secret is being introduced."""
         assert nonce is not None or not secrets, "sealing needs a source of nonces"
         self._cluster_name = cluster.encode()
-        self._cluster_hash = hashlib.blake2b(self._cluster_name, digest_size=CLUSTER_BYTES).digest()
+        self.cluster_hash = hashlib.blake2b(self._cluster_name, digest_size=CLUSTER_BYTES).digest()
         self.use_secrets(secrets)
         self._make_nonce = nonce
         self._encrypts = bool(secrets) and not sends_open
@@ -119,7 +119,7 @@ class GossipCodec:
 
     def encode(self, message: Message) -> bytes:
         """Return the message as a datagram of at most `DATAGRAM_BYTES_MAX` bytes."""
-        payload = self._cluster_hash + _encode(message)
+        payload = self.cluster_hash + _encode(message)
         if self._encrypts and self._make_nonce is not None:
             nonce = self._make_nonce()
             ciphertext = self._ciphers[0].encrypt(nonce, payload, self._associated_data)
@@ -140,7 +140,7 @@ class GossipCodec:
         payload = (
             self._decrypt(datagram) if datagram[0] & SEALED else self._verify_checksum(datagram)
         )
-        if payload[:CLUSTER_BYTES] != self._cluster_hash:
+        if payload[:CLUSTER_BYTES] != self.cluster_hash:
             raise BadDatagram("other_cluster")
         try:
             message: Message = _decode(payload[CLUSTER_BYTES:])

@@ -99,6 +99,11 @@ class Resolver:
         self._cache = BoundedMap[str, _CacheEntry](NAMES_MAX)
         self._lookups_in_flight = 0
 
+    @property
+    def cached_count(self) -> int:
+        """The number of names in the cache."""
+        return len(self._cache)
+
     def resolve_cached(self, address: str) -> HostPort | None:
         """Return the cached (IP, port), or None if unresolved or invalid. Start a lookup if due."""
         entry = self._cache.touch(address) or _CacheEntry()

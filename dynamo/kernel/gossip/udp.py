@@ -139,6 +139,11 @@ class GossipProtocol(DatagramProtocol):
         """When sending became blocked on a disk write; None if not blocked."""
 
     @property
+    def pending_count(self) -> int:
+        """The number of effects that wait for the disk."""
+        return len(self._pending)
+
+    @property
     def is_mute(self) -> bool:
         """True if a failing or hung disk blocks gossip, so this node cannot refute suspicions."""
         return self.mute_s > MUTE_S
@@ -157,25 +162,25 @@ class GossipProtocol(DatagramProtocol):
 
     def join(self, seeds: list[str], *, is_complete: bool = True) -> None:
         """Start gossiping. The port must already be open."""
-        self._execute(self.swim.join(self._clock.seconds(), seeds, is_complete=is_complete))
+        self.execute(self.swim.join(self._clock.seconds(), seeds, is_complete=is_complete))
 
     def update_seeds(self, seeds: list[str], *, is_complete: bool) -> None:
         """Replace the addresses of the seeds (`SwimMachine.update_seeds`)."""
         now = self._clock.seconds()
-        self._execute(self.swim.update_seeds(now, seeds, is_complete=is_complete))
+        self.execute(self.swim.update_seeds(now, seeds, is_complete=is_complete))
 
     def contact_merge_seeds(self) -> None:
-        self._execute(self.swim.contact_merge_seeds(self._clock.seconds()))
+        self.execute(self.swim.contact_merge_seeds(self._clock.seconds()))
 
     def admit_cluster(self, lineage: int, address: str) -> None:
-        self._execute(self.swim.admit_cluster(self._clock.seconds(), lineage, address))
+        self.execute(self.swim.admit_cluster(self._clock.seconds(), lineage, address))
 
     def refuse_node(self, address: str) -> None:
-        self._execute(self.swim.refuse_node(self._clock.seconds(), address))
+        self.execute(self.swim.refuse_node(self._clock.seconds(), address))
 
     def announce_stop(self) -> None:
         """Announce a graceful shutdown, then call `GossipHost.gossip_stopped`."""
-        self._execute(self.swim.announce_stop(self._clock.seconds()))
+        self.execute(self.swim.announce_stop(self._clock.seconds()))
 
     def stop(self) -> None:
         """Stop immediately, without notifying peers."""
@@ -202,13 +207,13 @@ class GossipProtocol(DatagramProtocol):
         now = self._clock.seconds()
         member = self.swim.member(message.origin.name)
         sender = self.resolver.reply_address(addr, None if member is None else member.address)
-        self._execute(self.swim.receive(now, sender, message))
+        self.execute(self.swim.receive(now, sender, message))
         self._record_contact(message.origin, now)
 
     def receive_state(self, remote: State, peer_address: str | None) -> None:
         """Merge a peer's full state. `peer_address` is None if the peer initiated the exchange."""
         now = self._clock.seconds()
-        self._execute(self.swim.receive_state(now, remote, peer_address))
+        self.execute(self.swim.receive_state(now, remote, peer_address))
         self._record_contact(remote.origin, now)
 
     def state(self, address: str | None = None) -> State:
@@ -224,7 +229,7 @@ class GossipProtocol(DatagramProtocol):
 
     def report_request(self, name: str, ok: bool) -> None:
         """Feed the outcome of a peer request to the failure detector."""
-        self._execute(self.swim.report_request(self._clock.seconds(), name, ok))
+        self.execute(self.swim.report_request(self._clock.seconds(), name, ok))
 
     def remind(self, name: str, *, is_unsupported: bool = False) -> Deferred[None]:
         """Notify a member that it has missed a change (`dynamo.kernel.gossip.swim.reminders`).
@@ -240,7 +245,7 @@ class GossipProtocol(DatagramProtocol):
             2 * self.swim.reminder_timeout_s, self._clock, lambda result, seconds: None
         )
         completion.addBoth(self._forget_reminder, number)
-        self._execute(
+        self.execute(
             self.swim.remind(self._clock.seconds(), name, number, is_unsupported=is_unsupported)
         )
         return completion
@@ -251,11 +256,11 @@ class GossipProtocol(DatagramProtocol):
 
     def report_unreachable(self, name: str) -> None:
         """Tell a member that this node cannot reach its TCP port."""
-        self._execute(self.swim.report_unreachable(self._clock.seconds(), name))
+        self.execute(self.swim.report_unreachable(self._clock.seconds(), name))
 
     def update_description(self, **changes: Any) -> None:
         """Update fields of this node's member record, and gossip the change."""
-        self._execute(self.swim.update_description(self._clock.seconds(), **changes))
+        self.execute(self.swim.update_description(self._clock.seconds(), **changes))
 
     def count_lost_datagrams(self) -> None:
         """Poll the socket's drop counter and update `is_flooded`. Call periodically.
@@ -284,7 +289,7 @@ class GossipProtocol(DatagramProtocol):
         if self.swim.member(origin.name) is not None:
             self.last_contact[origin.name] = now
 
-    def _execute(self, effects: list[Effect]) -> None:
+    def execute(self, effects: list[Effect]) -> None:
         if self._stopped:
             return
         for effect in effects:
@@ -356,7 +361,7 @@ class GossipProtocol(DatagramProtocol):
             log.debug("A datagram to {to} could not be sent: {why}", to=effect.address, why=error)
 
     def _on_tcp_outcome(self, outcome: ProbeOutcome, number: int) -> None:
-        self._execute(self.swim.stream_probe_ended(self._clock.seconds(), number, outcome))
+        self.execute(self.swim.stream_probe_ended(self._clock.seconds(), number, outcome))
 
     def _on_persisted(self, failure: Failure | None, effect: PersistIncarnation) -> None:
         """Resume sending once the incarnation is durable, or schedule a retry."""
@@ -391,7 +396,7 @@ class GossipProtocol(DatagramProtocol):
     @timed
     def _tick(self) -> None:
         now = self._clock.seconds()
-        self._execute(self.swim.tick(now, self._host.silence_grace_s()))
+        self.execute(self.swim.tick(now, self._host.silence_grace_s()))
 
 
 def _count_dropped_datagrams(port: object) -> int:

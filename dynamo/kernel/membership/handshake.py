@@ -80,7 +80,7 @@ class HandshakeListener(Protocol):
 class Handshakes:
     """Schedules and runs this node's handshakes with all members."""
 
-    _local_info: NodeInfo
+    local_info: NodeInfo
     _peers: PeerTable
     _protocol: ProtocolVersionTracker
     _buckets: BucketTable
@@ -279,7 +279,7 @@ class Handshakes:
         self._peers.apply(peer, *observations)
         if hello.hints.get(self._peers.name, 0) or peer.is_missing_actor:
             return POLL_S
-        if self._local_info.is_join_only and not hello.layout:
+        if self.local_info.is_join_only and not hello.layout:
             return POLL_S  # The member may found the cluster that this node waits for.
         if suspect_s > 0:
             return max(suspect_s, MIN_DELAY_S)
@@ -287,7 +287,7 @@ class Handshakes:
         return BLOCKED_POLL_S if is_blocked or self._peers.has_foreign_files(hello.name) else None
 
     def _check_compatibility(self, peer: PeerState, hello: NodeInfo) -> str:
-        local_info = self._local_info
+        local_info = self.local_info
         if hello.name != peer.member.name:
             return f"answers as {hello.name!r}"
         if hello.cluster_name != local_info.cluster_name:

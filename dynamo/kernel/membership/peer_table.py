@@ -277,7 +277,7 @@ class PeerTable:
         """Recompute whether a member may hold hints for this node."""
         name = peer.member.name
         # At a new address the member has another `PeerState`.
-        if self.by_name.get(name) is peer and self._holds_hints(peer) != (name in self._holders):
+        if self.by_name.get(name) is peer and self.holds_hints(peer) != (name in self._holders):
             self._holders ^= {name}
             self._sorted_holders = None
 
@@ -450,7 +450,7 @@ class PeerTable:
         """Return each member's last `hello` response."""
         return [peer.info for peer in self.by_name.values() if peer.info is not None]
 
-    def _holds_hints(self, peer: PeerState) -> bool:
+    def holds_hints(self, peer: PeerState) -> bool:
         """Return True if a member holds hints for this node, or has not yet confirmed that it has
         none.
 

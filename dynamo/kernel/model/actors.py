@@ -13,18 +13,18 @@ from collections import Counter
 from collections.abc import Iterable
 from random import Random
 
-_EPOCHS = 1 << 20
+EPOCHS = 1 << 20
 """Spacing of the random epoch bases. Only a crash or a lost record starts a new epoch, so a node
 never exhausts its range."""
 
 _BASE_RANGE = (1 << 12, 1 << 31)
-"""Range of an actor's random epoch base, in units of `_EPOCHS`. Older releases used lower
+"""Range of an actor's random epoch base, in units of `EPOCHS`. Older releases used lower
 epochs."""
 
 
 def random_epoch(rng: Random) -> int:
     """Return the number of the first epoch for a new data directory."""
-    return rng.randrange(*_BASE_RANGE) * _EPOCHS + 1
+    return rng.randrange(*_BASE_RANGE) * EPOCHS + 1
 
 
 def node_of(actor: str) -> str:
@@ -49,9 +49,9 @@ def _without_random_epoch(actor: str) -> str:
     if len(numbers) not in (2, 3) or not all(map(str.isdecimal, numbers)):
         return actor
     disk, epoch, *slot = numbers
-    if int(epoch) < _BASE_RANGE[0] * _EPOCHS:
+    if int(epoch) < _BASE_RANGE[0] * EPOCHS:
         return actor
-    epoch = str(int(epoch) % _EPOCHS)
+    epoch = str(int(epoch) % EPOCHS)
     if slot or epoch != "1":
         return "~".join([node, disk, epoch, *slot])
     return node if disk == "1" else f"{node}~{disk}"

@@ -456,6 +456,11 @@ class BucketLeaseTable:
         self._leases: dict[str, tuple[int, str, float]] = {}
         """Generation, request and expiry of each bucket's last claim, the oldest claim first."""
 
+    @property
+    def lease_count(self) -> int:
+        """The number of leases in memory, including expired ones."""
+        return len(self._leases)
+
     def grant(self, name: str, generation: int, request: str, now: float) -> bool:
         """Grant the lease unless another request holds one for this or a later generation.
 

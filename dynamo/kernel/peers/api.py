@@ -98,7 +98,7 @@ class PeerApi:
             self._local_member.record_origin(origin)
         op_types = set(map(type, ops))
         request.foreground = all(map(_IS_FOREGROUND, op_types)) and any(map(_HAS_CLIENT, ops))
-        if reason := self._rejection_reason(origin, op_types):
+        if reason := self.rejection_reason(origin, op_types):
             return self._batch_response([encode_error(NotReady(reason))] * len(ops))
         replies = self._local.handle_batch(ops)
         if isinstance(replies, Deferred):
@@ -183,7 +183,7 @@ class PeerApi:
             200, [(b"Content-Type", b"application/json")], node_info.encode_hello(info)
         )
 
-    def _rejection_reason(
+    def rejection_reason(
         self, origin: MessageOrigin | None, op_types: set[type[AnyRequest]]
     ) -> str:
         """Return the reason to reject a whole batch, or "" to accept it."""

@@ -114,17 +114,17 @@ class _MemberTransport(TlsTransport):
         super().advance_handshake(tls)
         if tls.get_alpn_proto_negotiated() == WITH_PROOF:
             self._awaits_proof = True
-            self._exchange_proofs(tls)
-        if self._awaits_proof and not self._is_proven():
+            self.exchange_proofs(tls)
+        if self._awaits_proof and not self.is_proven():
             raise SecretNotProven
         self._awaits_proof = False
 
     def abort_unless_proven(self) -> None:
         """Abort, even during a request, unless the proof still holds or has yet to be checked."""
-        if not (self._awaits_proof or self._is_proven()):
+        if not (self._awaits_proof or self.is_proven()):
             self.abortConnection()
 
-    def _exchange_proofs(self, tls: SSL.Connection) -> None:
+    def exchange_proofs(self, tls: SSL.Connection) -> None:
         """Send this end's proof once, and read the peer's. Each is one TLS record."""
         if not self._peer_material:
             self._peer_material = tls.export_keying_material(self._peer_label, MAC_BYTES)
@@ -132,5 +132,5 @@ class _MemberTransport(TlsTransport):
             tls.send(make_proof(self._authenticator.secrets, local_material))
         self._peer_proof = tls.recv(RECORD_BYTES)
 
-    def _is_proven(self) -> bool:
+    def is_proven(self) -> bool:
         return is_valid_proof(self._peer_proof, self._authenticator.secrets, self._peer_material)

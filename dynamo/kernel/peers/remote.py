@@ -85,12 +85,12 @@ class RemoteReplica:
         self._is_anonymous = is_anonymous
         self.name = name
         self.address = address
-        self._link = PeerLink(client, local_member, name, address)
+        self.link = PeerLink(client, local_member, name, address)
         self._protocol = local_member.protocol
         self._queues: dict[RequestLane, BatchQueue] = {}
         self._chunks: ChunkQueue | None = None
         self._chunks_in_flight = 0
-        self.latency = self._link.latency
+        self.latency = self.link.latency
 
     def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         min_version = op.since
@@ -116,7 +116,7 @@ class RemoteReplica:
         error = PeerUnreachable(self.name, "is down", sent=False)
         for queue in list(self._queues.values()):
             queue.fail_waiting(error)
-        self._link.give_up()
+        self.link.give_up()
 
     def _add_queue(self, op: AnyRequest, lane: RequestLane) -> BatchQueue:
         has_clients = op.is_foreground or lane in CLIENT_LANES
@@ -125,7 +125,7 @@ class RemoteReplica:
         queue = self._queues[lane] = BatchQueue(
             self.name,
             self._client.reactor,
-            partial(self._send_batch, cost if has_clients else inf),
+            partial(self.send_batch, cost if has_clients else inf),
             lane.in_flight_max,
             self._client.nonempty_queues,
             is_slow=self._client.is_slow if lane is READS else lambda: False,
@@ -146,7 +146,7 @@ class RemoteReplica:
         self, digest: bytes, data: bytes, upload: bytes = b"", *, is_verified: bool = False
     ) -> Deferred[None]:
         # Signed requests are not batched: the peer would have to buffer a batch to verify it.
-        if self._protocol.version_of(self.name) < CHUNK_BATCHES or self._link.needs_signature:
+        if self._protocol.version_of(self.name) < CHUNK_BATCHES or self.link.needs_signature:
             status = Deferred.fromCoroutine(self._send_chunk(digest, data, upload))
         else:
             self._chunks = self._chunks or ChunkQueue(self._client.reactor, self._send_chunks)
@@ -155,14 +155,14 @@ class RemoteReplica:
 
     async def hello(self, timeout: float, *, requester: str = "") -> NodeInfo:
         path = "/peer/hello" + (f"?for={quote(requester)}" if requester else "")
-        _, data = await self._link.request("GET", path, timeout=timeout)
+        _, data = await self.link.request("GET", path, timeout=timeout)
         try:
             return node_info.decode_hello(data)
         except PeerProtocolError as error:
             raise PeerProtocolError(self.name or self.address, error.detail) from None
 
     async def exchange_state(self, state: bytes, timeout: float) -> bytes:
-        code, data = await self._link.request("POST", "/peer/state", state, timeout)
+        code, data = await self.link.request("POST", "/peer/state", state, timeout)
         if code == 400 and b"other_cluster" in data:
             raise PeerOfOtherCluster(self.name or self.address, "belongs to another cluster.name")
         if code != 200:
@@ -171,7 +171,7 @@ class RemoteReplica:
             )
         return data
 
-    async def _send_batch(self, cost: float, ops: Sequence[AnyRequest]) -> Sequence[PeerReply]:
+    async def send_batch(self, cost: float, ops: Sequence[AnyRequest]) -> Sequence[PeerReply]:
         """Send a batch and return its replies.
 
         A rejected batch is bisected, so that only the offending request fails.
@@ -179,7 +179,7 @@ class RemoteReplica:
         if self._protocol.is_refused(self.name):
             raise PeerUnreachable(self.name, "runs a release that is too old", sent=False)
         body = encode_batch(ops, None if self._is_anonymous else self._local_member.origin())
-        send = self._request_with_retry if ops[0].is_idempotent else self._link.request
+        send = self._request_with_retry if ops[0].is_idempotent else self.link.request
         timeout = None
         if extra_s := ops[0].extra_timeout_s():  # Such a request is too large to share a batch.
             timeout = self._client.timeout + extra_s
@@ -187,8 +187,8 @@ class RemoteReplica:
         code, data = await send("POST", "/peer/ops", body, timeout, cost=cost)
         if code in REJECTION_STATUSES and len(ops) > 1:
             half = len(ops) // 2
-            first_replies = await self._send_batch(cost, ops[:half])
-            return [*first_replies, *await self._send_batch(cost, ops[half:])]
+            first_replies = await self.send_batch(cost, ops[:half])
+            return [*first_replies, *await self.send_batch(cost, ops[half:])]
         if code in REJECTION_STATUSES:
             reason = f"returned HTTP {code} for an operation of {len(body)} bytes"
             return [ErrorReply(PeerRefused.code, reason)]
@@ -207,12 +207,12 @@ class RemoteReplica:
         A pooled connection looks open if the peer has lost power, or has closed it a moment ago.
         """
         try:
-            return await self._link.request(method, path, body, timeout, cost=cost)
+            return await self.link.request(method, path, body, timeout, cost=cost)
         except PeerUnreachable as fault:
             if not isinstance(fault.__cause__, ConnectionLost | ConnectionDone):
                 raise
             with suppress(PeerUnreachable):
-                return await self._link.request(method, path, body, timeout, cost=cost)
+                return await self.link.request(method, path, body, timeout, cost=cost)
             raise  # Only the first error shows that the request may have arrived.
 
     async def _transfer_chunks(

@@ -41,6 +41,11 @@ class TimeoutQueue:
         self._timeouts: deque[Timeout] = deque()
         self._is_ticking = False
 
+    @property
+    def queued_count(self) -> int:
+        """The number of timeouts in memory, including cancelled ones."""
+        return len(self._timeouts)
+
     def start_timeout(self, callback: Callable[[], None]) -> Timeout:
         """Schedule a callback after this queue's fixed delay, and return a handle to cancel it."""
         timeouts = self._timeouts

@@ -134,7 +134,7 @@ class Cleanup(Task):
     _last_failure: str = ""
     """A sentence that names one of them and the cause, after a space."""
 
-    _leaves_per_step: int = LEAVES_AT_ONCE
+    leaves_per_step: int = LEAVES_AT_ONCE
 
     _lineage: int | None = attrs.field(init=False)
     """The cluster in which this node's records were last known to be with their owners, or None
@@ -187,14 +187,14 @@ class Cleanup(Task):
             try:
                 has_more = await self._clean_batch(unowned)
             except (PeerFault, NotReady) as error:
-                self._back_off(str(error))
+                self.back_off(str(error))
                 return False
         if not has_more:
             self._pending_partitions.popleft()
         if not self._pending_partitions and self._undeleted_count:
             if not self._undelivered_count:
                 self._record_complete_handover()
-            self._back_off(
+            self.back_off(
                 f"{self._undeleted_count} records could not be copied to all of their owners."
                 f"{self._last_failure}"
             )
@@ -268,7 +268,7 @@ class Cleanup(Task):
 
     async def _clean_batch(self, unowned: UnownedPartition) -> bool:
         """Clean up the next keys of a partition. Return True if it has more."""
-        leaves = unowned.leaves[: self._leaves_per_step]
+        leaves = unowned.leaves[: self.leaves_per_step]
         entries, horizon = self.context.trees.list_entries(
             unowned.copies, unowned.partition, leaves, unowned.after
         )
@@ -339,9 +339,9 @@ class Cleanup(Task):
     def _adapt_batch_size(self, keys: int, leaves: int) -> None:
         """Adapt the number of leaves per step to the observed key density."""
         if keys > KEYS_AT_ONCE:
-            self._leaves_per_step = max(1, self._leaves_per_step // 2)
-        elif 2 * keys <= KEYS_AT_ONCE and leaves == self._leaves_per_step:
-            self._leaves_per_step = min(LEAVES_MAX, 2 * self._leaves_per_step)
+            self.leaves_per_step = max(1, self.leaves_per_step // 2)
+        elif 2 * keys <= KEYS_AT_ONCE and leaves == self.leaves_per_step:
+            self.leaves_per_step = min(LEAVES_MAX, 2 * self.leaves_per_step)
 
     def _require_owners_up(self, owners: Sequence[str]) -> None:
         """Raise `NotReady` unless every owner is up."""
@@ -431,7 +431,7 @@ class Cleanup(Task):
         self.dropped += count
         return count
 
-    def _back_off(self, reason: str) -> None:
+    def back_off(self, reason: str) -> None:
         """Back off for `RETRY_S` and record the reason."""
         self._not_before = self.clock.seconds() + RETRY_S
         self._set_wait_reason(reason)

@@ -20,7 +20,7 @@ class WitnessPanel:
 
     _view: Membership
 
-    _former_directories: Mapping[str, int]
+    former_directories: Mapping[str, int]
     """The id of each member's data directory when this one was last in use."""
 
     _former_ring: Ring
@@ -36,7 +36,7 @@ class WitnessPanel:
         if hello is None or hello.standing is None or self.is_recovering(name):
             return False
         directory = self._view.peers.by_name[name].member.identity
-        if directory != self._former_directories.get(name, directory):
+        if directory != self.former_directories.get(name, directory):
             return False
         if intact_since := hello.standing.intact_since:
             return intact_since <= self.history.standing.prepared

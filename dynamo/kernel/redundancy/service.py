@@ -227,7 +227,7 @@ class RedundancyService:
             ring=view.ring.version,
             unverified=unverified_reason,
             is_failing=bool(self.disk.recent_errors) or is_disk_hung,
-            incomplete=self._list_incomplete(),
+            incomplete=self.list_incomplete(),
             hints=hints,
             awaits=tuple(filter(self._may_have_missed_writes, list_members(view))),
             inspected=inspected if op.is_outdated else {},
@@ -279,7 +279,7 @@ class RedundancyService:
     def _has_stranded_files(self, name: str) -> bool:
         return not self.view.is_healthy(name) and self.view.peers.has_foreign_files(name)
 
-    def _list_incomplete(self) -> dict[int, tuple[int, ...]]:
+    def list_incomplete(self) -> dict[int, tuple[int, ...]]:
         ring = self.view.ring
         buckets = self._records.buckets
         if self.dependencies.node_state.has_all_data and not buckets.previous_copies:

@@ -116,6 +116,16 @@ class AntiEntropy(Task):
         self.context.records.buckets.copies_watchers.append(self._on_replication_change)
 
     @property
+    def next_rounds(self) -> dict[str, float]:
+        """When the next comparison with each peer is due."""
+        return {peer: schedule.due_at for peer, schedule in self._schedules.items()}
+
+    @property
+    def pending_sync_count(self) -> int:
+        """The number of partitions that wait to be synchronized."""
+        return len(self._pending_syncs)
+
+    @property
     def counters(self) -> RepairCounters:
         return self.context.counters
 

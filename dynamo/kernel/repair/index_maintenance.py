@@ -28,6 +28,11 @@ class IndexMaintenance(Task):
     _commits: int = -1
     """The commit count at the last step, used to detect an idle node."""
 
+    @property
+    def is_flushing(self) -> bool:
+        """True while pending changes are being written to the index."""
+        return self._is_flushing
+
     async def step(self) -> bool:
         records = self.records
         merkle_index = self.records.merkle_index

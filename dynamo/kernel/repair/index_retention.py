@@ -77,6 +77,11 @@ class IndexCacheWarmer(Task):
     _finished_scans: int = 0
     """Table scans finished since `_backlog` last grew. Prevents touching pages twice."""
 
+    @property
+    def is_loaded(self) -> bool:
+        """True once the initial load has ended."""
+        return self._is_loaded
+
     async def step(self) -> bool:
         preloader = self.records.preloader
         if not preloader.has_recent_miss:

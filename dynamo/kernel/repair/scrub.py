@@ -119,6 +119,11 @@ class Scrubber(Task):
         self.idle_s = min(1.0, max(self.schedule.period / 10, 0.1))
         self._credited_at = self._stored_at = self.clock.seconds()
 
+    @property
+    def position(self) -> ScrubPosition:
+        """Where the next step continues."""
+        return self._position
+
     def is_restoring(self) -> bool:
         """Claim a guaranteed time budget while the pass is behind schedule."""
         return self.schedule.is_behind

@@ -109,7 +109,7 @@ class TombstoneCollector(Task):
             await self.records.preload([row[1:] for row in self._next_rows()], with_body=False)
         if not self._queue:
             self._queued_at = self.rounds.clock.seconds()
-        self._queue.update(dict.fromkeys(candidate[:2] for candidate in self._next_batch()))
+        self._queue.update(dict.fromkeys(candidate[:2] for candidate in self.next_batch()))
         try:
             return await self._purge_if_due(names) > 0
         except DynamoError as error:
@@ -143,13 +143,13 @@ class TombstoneCollector(Task):
         if not (is_prompt or is_full) and self.view.protocol.all_support(TombstoneCandidates.since):
             return await self._purge_all_member_queues(names)
         self._queue.clear()  # A later scan finds the keys that fail.
-        purged_count = await self._purge_everywhere(names, batch)
+        purged_count = await self.purge_everywhere(names, batch)
         # The tombstones that the first round has changed need a second round.
         settled_candidates = [
             new for old in batch if (new := self._load_candidate(*old[:2])) and new != old
         ]
         return purged_count + (
-            await self._purge_everywhere(names, settled_candidates) if settled_candidates else 0
+            await self.purge_everywhere(names, settled_candidates) if settled_candidates else 0
         )
 
     async def _purge_all_member_queues(self, names: Sequence[str]) -> int:
@@ -176,7 +176,7 @@ class TombstoneCollector(Task):
         purged_count = 0
         for start in range(0, len(candidates), BATCH):
             await self.throttle()
-            purged_count += await self._purge_everywhere(names, candidates[start : start + BATCH])
+            purged_count += await self.purge_everywhere(names, candidates[start : start + BATCH])
         return purged_count
 
     async def _prune_queue(self) -> list[PurgeCandidate]:
@@ -213,7 +213,7 @@ class TombstoneCollector(Task):
             tombstone_index.walk_tombstones(self.records.engine.view(), self._cursor), ROWS_AT_ONCE
         )
 
-    def _next_batch(self) -> list[PurgeCandidate]:
+    def next_batch(self) -> list[PurgeCandidate]:
         """Scan for unqueued tombstones whose primary owner is this node."""
         batch = []
         rows = self._next_rows()
@@ -252,7 +252,7 @@ class TombstoneCollector(Task):
             keeper.needs_tombstone(bucket_id, key, tombstone, now_ms) for keeper in self.keepers
         )
 
-    async def _purge_everywhere(self, names: Sequence[str], batch: list[PurgeCandidate]) -> int:
+    async def purge_everywhere(self, names: Sequence[str], batch: list[PurgeCandidate]) -> int:
         """Run one purge round. Return the number of tombstones deleted locally."""
         result = await self.rounds.run(names, batch, TombstoneCheck, TombstonePurge)
         if result is None:

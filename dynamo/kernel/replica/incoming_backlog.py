@@ -30,18 +30,18 @@ class HintReports(Protocol):
 
 @attrs.define(eq=False, repr=False)
 class IncomingBacklog:
-    _reports: HintReports
+    reports: HintReports
     _clock: IReactorTime
     _lowest_counts: dict[str, int] = attrs.field(factory=dict, init=False)
     _shrunk_at: float = attrs.field(default=-inf, init=False)
 
     def is_unknown(self) -> bool:
         """Return True if a member has yet to report its hints, as after this node's return."""
-        return 0 in self._reports.count_incoming_hints().values()
+        return 0 in self.reports.count_incoming_hints().values()
 
     def check_shrinking(self) -> bool:
         """Return True if there is a backlog, and it is new or has recently reached a new low."""
-        counts = self._reports.count_incoming_hints()
+        counts = self.reports.count_incoming_hints()
         if sum(counts.values()) < HINTS_MIN:
             self._lowest_counts.clear()
             return False

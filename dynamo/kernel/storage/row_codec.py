@@ -54,7 +54,7 @@ DIGEST_BYTES_MAX = 255
 T = TypeVar("T")
 _encode = msgspec.msgpack.Encoder().encode
 _unpack_checksum = struct.Struct(">xI").unpack_from
-_decode_record = msgspec.msgpack.Decoder(Record).decode
+decode_record_payload = msgspec.msgpack.Decoder(Record).decode
 
 ScannedRow = bytes | Record
 """A record in a scan: its stored row, whose checksum was verified, or the decoded record."""
@@ -270,7 +270,7 @@ def decode_scanned(row: ScannedRow) -> Record | None:
     if not is_packed and row[:1] not in (ROW_FORMAT, APART_FORMAT):
         return None  # The row may come from a later release.
     try:
-        record = _decode_record(row[SEAL_BYTES:])
+        record = decode_record_payload(row[SEAL_BYTES:])
         for version in record.versions:
             body = _unpack_version(version, record.context) if is_packed else version.body
             # Nothing shares the version yet, and a copy would cost more than the decoding.
@@ -293,7 +293,7 @@ def decode_as_stored(row: ScannedRow) -> Record | None:
     if not isinstance(row, bytes):
         return row
     try:
-        return _decode_record(row[SEAL_BYTES:]) if row[0] in _RECORD_FORMATS else None
+        return decode_record_payload(row[SEAL_BYTES:]) if row[0] in _RECORD_FORMATS else None
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, IndexError):
         return None
 

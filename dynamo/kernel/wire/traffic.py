@@ -58,6 +58,11 @@ class TrafficMeter:
 
         self._traffic = TrafficReport(0.0, None, 0)
 
+    @property
+    def failure_sample_count(self) -> int:
+        """The number of failure counts in memory."""
+        return len(self._failure_samples)
+
     def read(self, now: float, read_counts: Callable[[], RequestCounts]) -> TrafficReport:
         """Return the traffic up to monotonic time `now`, sampling at most once a second.
 

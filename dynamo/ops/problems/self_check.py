@@ -112,6 +112,10 @@ class SelfCheck(MemberHealthProvider):
         self._stall_watch = TaskStallDetector(self.kernel.background.runner)
         self.kernel.redundancy.health = self
 
+    def is_announced(self, code: str, about: str) -> bool:
+        """Return True if the start of a problem was published, and not yet its end."""
+        return (code, about) in self._reported
+
     def start(self) -> None:
         self.examiner.speed.start()
         self._timer.wake(CHECK_INTERVAL_S)
@@ -271,11 +275,11 @@ class SelfCheck(MemberHealthProvider):
             yield Gauge("certificate_end_seconds", expiry_times, ("for",))
 
     async def _check_periodically(self) -> float:
-        self._run_check()
+        self.run_check()
         return CHECK_INTERVAL_S
 
     @timed
-    def _run_check(self) -> None:
+    def run_check(self) -> None:
         self.checks.retry_failed()
         polls: dict[str, Callable[[], object]] = {
             "traffic": self.kernel.cluster.identity.traffic,  # Request rates need periodic samples.

@@ -156,16 +156,16 @@ class FinalCheck:
                     cluster.request(host, "POST", f"/v1/background/{task}/hurry")
         self.checks.check_recoverable("Freeing space has erased")
         leaks = self._list_leaks()
-        excuses = dict(self._find_leftovers())
+        excuses = dict(self.find_leftovers())
         for write in self.gone_writes:
             excuse = None if write in leaks else excuses.get(write)
             self.checks.judge("I31", write in excuses, excuse, write, "still takes space")
         self.checks.check_orphans(cluster.pick_active_host())
 
     def _list_leaks(self) -> list[Write]:
-        return [write for write, excuse in self._find_leftovers() if excuse is None]
+        return [write for write, excuse in self.find_leftovers() if excuse is None]
 
-    def _find_leftovers(self) -> Iterator[tuple[Write, Excuse | None]]:
+    def find_leftovers(self) -> Iterator[tuple[Write, Excuse | None]]:
         world = self.cluster.world
         inspector = self.checks.inspector
         drives = {name: self.cluster.drives[name] for name in world.running()}

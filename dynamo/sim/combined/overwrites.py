@@ -33,7 +33,7 @@ class OverwriteRunner(StepRunner):
         for bucket in self.ledger.buckets:
             files = [file for file in newest_writes if file.bucket is bucket]
             writes += (newest_writes[file] for file in files[:FILES_PER_BUCKET])
-        outcomes = [Deferred.fromCoroutine(self._check_overwrite(host, write)) for write in writes]
+        outcomes = [Deferred.fromCoroutine(self.check_overwrite(host, write)) for write in writes]
         acknowledgments = self.cluster.world.schedule.wait(gatherResults(outcomes))
         if writes:
             new_file = self.ledger.add_file(writes[0].file.bucket)
@@ -51,7 +51,7 @@ class OverwriteRunner(StepRunner):
         if served == [write] and date_s:
             self._judge_date(write, date_s, min(times), max(times))
 
-    async def _check_overwrite(self, host: str, old_write: Write) -> bool:
+    async def check_overwrite(self, host: str, old_write: Write) -> bool:
         """Return False if the overwrite was not acknowledged."""
         file = old_write.file
         served, old_date_s = await self._read_current(host, file)

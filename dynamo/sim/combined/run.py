@@ -105,7 +105,7 @@ class CombinedRun:
             overwrites.KINDS: overwrites.OverwriteRunner(cluster, ledger, client, checks),
             mistakes.KINDS: mistakes.MistakeRunner(cluster, ledger, client, checks),
         }
-        self._runners = {kind: runner for kinds, runner in runners.items() for kind in kinds}
+        self.runners = {kind: runner for kinds, runner in runners.items() for kind in kinds}
         self._final_check = FinalCheck(cluster, ledger, client, checks)
         self._operator = SimulatedOperator(
             cluster, ledger, client, checks, self._commands, collisions
@@ -197,7 +197,7 @@ class CombinedRun:
             started_at = world.elapsed()
             description = f"{step.kind} {', '.join(step.targets)} for {step.seconds:g} s"
             world.trace.add("fault", description)
-            if self._runners[step.kind].run_step(step):
+            if self.runners[step.kind].run_step(step):
                 self._step_counts[step.kind] += 1
                 self._overlaps.add_step(step, started_at)
             else:

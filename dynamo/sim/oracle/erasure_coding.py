@@ -63,7 +63,7 @@ class ErasureCodingChecker(FinalCheckerBase):
                 )
         for content, places in fragment_checks.places.items():
             surplus_places = places - allowed_places.get(content, set())
-            if surplus_places and not (self._is_set_aside(content) or self._is_orphan(content)):
+            if surplus_places and not (self._is_set_aside(content) or self.is_orphan(content)):
                 label = self.registry.describe_row(content[0])
                 yield f"fragments of {label} are left: {describe_fragment_places(surplus_places)}"
         yield from self._describe_damage()
@@ -78,7 +78,7 @@ class ErasureCodingChecker(FinalCheckerBase):
         else:
             self.record_pass("I25", sum(map(len, self.registry.fragment_checks.places.values())))
 
-    def _is_orphan(self, content: RowContent) -> bool:
+    def is_orphan(self, content: RowContent) -> bool:
         """Return True if it is reported, and a lost disk or member may have had the evidence."""
         checks = self.live_checks
         has_lost_rows = bool(checks.wiped_at or checks.damaged_starts or checks.removed_at)

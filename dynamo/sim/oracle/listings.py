@@ -40,7 +40,7 @@ class ListingChecker(FinalCheckerBase):
                     self._check_entries(node, bucket, etags, readable)
         self._check_folders(readable)
         self._check_node_totals()
-        self._check_bucket_totals(Counter(bucket for bucket, _ in readable))
+        self.check_bucket_totals(Counter(bucket for bucket, _ in readable))
 
     def _check_entries(
         self, node: str, bucket: str, etags: dict[str, str], readable: dict[FileId, frozenset[str]]
@@ -136,9 +136,9 @@ class ListingChecker(FinalCheckerBase):
             processes = (process for host in hosts for process in host.get("processes") or [host])
             for member in processes:
                 if member["name"] == node:
-                    self._check_totals(node, (member["objects"], member["bytes"]))
+                    self.check_totals(node, (member["objects"], member["bytes"]))
 
-    def _check_totals(self, node: str, reported_totals: tuple[int, int]) -> None:
+    def check_totals(self, node: str, reported_totals: tuple[int, int]) -> None:
         records = self.registry.mirrors[node].records.values()
         live_records = [record for record in records if any(not v.deleted for v in record.versions)]
         total_bytes = sum(v.size for record in records for v in record.versions)
@@ -153,7 +153,7 @@ class ListingChecker(FinalCheckerBase):
                 f"{node} reports the totals {reported_totals}, but {actual_totals}"
             )
 
-    def _check_bucket_totals(self, file_counts: Counter[str]) -> None:
+    def check_bucket_totals(self, file_counts: Counter[str]) -> None:
         """Check bucket object counts reported as accurate against the readable `file_counts`."""
         nodes = self.world.running()
         if any(self.idle_checks.has_skewed_counts(node) for node in nodes):

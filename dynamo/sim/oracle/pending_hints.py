@@ -67,15 +67,12 @@ class PendingHintChecker(FinalCheckerBase):
         nodes = self.world.running()
         # Compute this first, since read repair changes records and hints.
         expected_ids = {
-            v.id
-            for file in files
-            for v in self._file_writes(file)
-            if self._is_expected_by_owners(v)
+            v.id for file in files for v in self._file_writes(file) if self.is_expected_by_owners(v)
         }
         for observation in self._read_and_list(files, nodes):
-            self._check_current(observation, expected_ids)
+            self.check_current(observation, expected_ids)
 
-    def _check_current(self, observation: VisibleVersions, expected_ids: set[str]) -> None:
+    def check_current(self, observation: VisibleVersions, expected_ids: set[str]) -> None:
         """Check that a response has all required versions, and no superseded one."""
         file = observation.file
         r = observation.r
@@ -111,7 +108,7 @@ class PendingHintChecker(FinalCheckerBase):
         n, _, w = effective_quorums(write.bucket, self.live_checks.member_count, w=write.w)
         return r + w > n
 
-    def _is_expected_by_owners(self, write: Write) -> bool:
+    def is_expected_by_owners(self, write: Write) -> bool:
         """Return True if each owner has the write, or was down and expects hints.
 
         Such an owner counts toward a quorum only once the hint holders have responded. An owner
@@ -141,7 +138,7 @@ class PendingHintChecker(FinalCheckerBase):
             if r != self._default_r(observation.file):
                 continue
             is_required = partial(
-                self._must_be_visible, isolated_nodes=isolated_nodes, started_at=started_at, r=r
+                self.must_be_visible, isolated_nodes=isolated_nodes, started_at=started_at, r=r
             )
             if missing_write := self._find_missing_write(observation, is_required):
                 self._report_lost_write(
@@ -153,7 +150,7 @@ class PendingHintChecker(FinalCheckerBase):
         owners = self.idle_checks.owners(row)
         return 0 < sum(owner not in isolated_nodes for owner in owners) < len(owners)
 
-    def _must_be_visible(
+    def must_be_visible(
         self, write: Write, isolated_nodes: Sequence[str], started_at: float, r: int
     ) -> bool:
         """Return True if a read that started at the time `started_at` must return `write`.

@@ -53,10 +53,10 @@ class RingChangeChecker:
     _layouts_by_version: dict[tuple[int, int], Layout] = attrs.field(factory=dict)
     """All layouts, by cluster lineage id and version."""
 
-    _current_layouts: dict[str, Layout] = attrs.field(factory=dict)
+    current_layouts: dict[str, Layout] = attrs.field(factory=dict)
     """The current layout on each drive."""
 
-    _previous_layouts: dict[str, Layout] = attrs.field(factory=dict)
+    previous_layouts: dict[str, Layout] = attrs.field(factory=dict)
     """The previous layout on each drive."""
 
     _down_members: set[str] = attrs.field(factory=set)
@@ -76,8 +76,8 @@ class RingChangeChecker:
     def record_adoption(self, drive: str, layout: Layout) -> None:
         """Record that a drive has adopted a layout, or `NONE` if the drive is empty now."""
         self.adopted_at = self.world.schedule.now
-        self._previous_layouts[drive] = self._current_layouts.get(drive, NONE)
-        self._current_layouts[drive] = layout
+        self.previous_layouts[drive] = self.current_layouts.get(drive, NONE)
+        self.current_layouts[drive] = layout
         if not layout.version:
             return
         known_layout = self._layouts_by_version.setdefault((layout.birth, layout.version), layout)
@@ -169,9 +169,9 @@ class RingChangeChecker:
     def all_owners(self, row: bytes) -> tuple[str, ...]:
         """Return the owners of a row under all layouts that a node may still use."""
         node_layouts = [
-            self._current_layouts[name]
+            self.current_layouts[name]
             for name in self.world.present_nodes()
-            if name in self._current_layouts
+            if name in self.current_layouts
         ]
         layouts = dict.fromkeys((self.latest, *node_layouts))
         rings = [
@@ -209,7 +209,7 @@ class RingChangeChecker:
         if latest.stage != "steady":
             return f"The last layout is {latest}."
         lagging_nodes = [
-            name for name in world.present_nodes() if self._current_layouts.get(name) != latest
+            name for name in world.present_nodes() if self.current_layouts.get(name) != latest
         ]
         if lagging_nodes:
             return f"{', '.join(lagging_nodes)} have not adopted {latest}."
@@ -350,7 +350,7 @@ class RingChangeChecker:
         is_excused = is_removed and member in self._down_members
         world.absent[member] = None
         world.member_since.pop(member, None)
-        self._current_layouts.pop(member, None)
+        self.current_layouts.pop(member, None)
         self.live_checks.departed_at[member] = world.schedule.now
         world.trace.add("sim", f"{member} has left the ring")
         mirror = registry.mirrors.pop(member)
@@ -390,10 +390,10 @@ class RingChangeChecker:
         A corrupt row counts with its original value, since it will be repaired. A cleanup in
         progress may finish under the previous layout until the node acknowledges the new one.
         """
-        layouts = [self._current_layouts.get(drive, NONE)]
+        layouts = [self.current_layouts.get(drive, NONE)]
         node = self.world.hosts[drive].node
         if node is not None and node.view.layouts.acked_version < layouts[0].version:
-            layouts.append(self._previous_layouts.get(drive, NONE))
+            layouts.append(self.previous_layouts.get(drive, NONE))
         return any(self._may_drop_under(layout, drive, row, old_record) for layout in layouts)
 
     def _may_drop_under(self, layout: Layout, drive: str, row: bytes, old_record: Record) -> bool:

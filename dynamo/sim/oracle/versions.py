@@ -28,8 +28,8 @@ class VersionListingChecker(FinalCheckerBase):
             else:
                 self._check_stored_are_listed(final_listing)
             for listing in self.history.version_listings.get(file, ()):
-                self._check_acked_are_listed(listing)
-                self._check_no_extra_versions(listing)
+                self.check_acked_are_listed(listing)
+                self.check_no_extra_versions(listing)
 
     def _check_stored_are_listed(self, listing: VersionListing) -> None:
         """Check that every version ever stored is listed, including those of unanswered
@@ -53,7 +53,7 @@ class VersionListingChecker(FinalCheckerBase):
                 message = f"The version {version_id} of {format_file_id(listing.file)} is gone"
                 self.record_violation("I23", f"{message}, although nobody deleted it")
 
-    def _check_acked_are_listed(self, listing: VersionListing) -> None:
+    def check_acked_are_listed(self, listing: VersionListing) -> None:
         """Check that a listing includes all previously acknowledged, undeleted versions."""
         removals = self.history.removals.get(listing.file, ())
         removed_etags = {
@@ -70,7 +70,7 @@ class VersionListingChecker(FinalCheckerBase):
                 message = f"is not among the versions at {listing.started_at:.3f}"
                 self.record_violation("I23", f"{write.acked_label}, {message}")
 
-    def _check_no_extra_versions(self, listing: VersionListing) -> None:
+    def check_no_extra_versions(self, listing: VersionListing) -> None:
         """Check for duplicate versions from one attempt (I11), and for resurrected ones (I3)."""
         for etag, count in Counter(filter(None, listing.etags.values())).items():
             write = self.history.by_etag.get(etag)

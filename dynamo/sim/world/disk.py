@@ -105,9 +105,9 @@ class SimulatedDrive:
         has_cold_cache: bool = False,
     ) -> None:
         self._rng = rng
-        self._latency = DiskLatencyModel(scheduler, rng, latency_s, has_cold_cache)
+        self.latency = DiskLatencyModel(scheduler, rng, latency_s, has_cold_cache)
         self._store = MemoryStore()
-        self._chunk_files = SimChunkFileSystem(scheduler.seconds)
+        self.chunk_files = SimChunkFileSystem(scheduler.seconds)
         self._oracle_reader = DriveReadHandle()
         self._disk: SimDisk | None = None
         self.full = False
@@ -134,14 +134,14 @@ class SimulatedDrive:
         """Open the drive for a new process. Raises `StorageFault` if it is still in use."""
         if self.is_open:
             raise StorageFault("The data directory is in use by another process.")
-        process = DiskThreadScheduler(self._latency, self.dead_references)
+        process = DiskThreadScheduler(self.latency, self.dead_references)
         self._disk = self._make_disk(
             process, SimEngine(self._store, self.free_space, lambda: self.has_reserve)
         )
         return self._disk
 
     def _make_disk(self, process: DiskThreadScheduler, engine: SimEngine) -> SimDisk:
-        return SimDisk(process, engine, SimChunkStore(self._chunk_files, process, self.free_space))
+        return SimDisk(process, engine, SimChunkStore(self.chunk_files, process, self.free_space))
 
     @property
     def is_open(self) -> bool:
@@ -159,39 +159,39 @@ class SimulatedDrive:
         if self.bytes_max is None:
             return None
         size = self.bytes_max + (self.bytes_max // 4 if uses_reserve else 0)
-        return max(0, size - self._store.bytes_used() - self._chunk_files.bytes_used)
+        return max(0, size - self._store.bytes_used() - self.chunk_files.bytes_used)
 
     def crash(self) -> None:
         """Cut the power: a random subset of unsynced changes survives, and no Deferred fires."""
         self.counts["crash"] += 1
         self._resolve_inflight_commit(lambda: self._rng.random() < 0.5)
-        self._chunk_files.crash(self._rng, self.counts)
+        self.chunk_files.crash(self._rng, self.counts)
         self._end_process()
 
     def kill(self) -> None:
         """Kill the process: all written data survives, synced or not, and no Deferred fires."""
         self.counts["kill"] += 1
         self._resolve_inflight_commit(lambda: True)
-        self.counts["torn"] += sum(data is None for data in self._chunk_files.temp_files.values())
+        self.counts["torn"] += sum(data is None for data in self.chunk_files.temp_files.values())
         self._end_process()
 
     @property
     def slowdown(self) -> float:
         """The latency multiplier for new operations."""
-        return self._latency.slowdown
+        return self.latency.slowdown
 
     @slowdown.setter
     def slowdown(self, factor: float) -> None:
-        self._latency.slowdown = factor
+        self.latency.slowdown = factor
 
     @property
     def stalled(self) -> bool:
         """True while the disk hangs. Afterwards, overdue operations complete in order."""
-        return self._latency.stalled
+        return self.latency.stalled
 
     @stalled.setter
     def stalled(self, stalled: bool) -> None:
-        self._latency.stalled = stalled
+        self.latency.stalled = stalled
         if not stalled and self._disk is not None:
             self._disk.process.resume()
 
@@ -203,21 +203,19 @@ class SimulatedDrive:
         Return a description of the bit, or None if no chunk is eligible.
         """
         digests = sorted(
-            digest
-            for digest, data in self._chunk_files.live.items()
-            if data and is_eligible(digest)
+            digest for digest, data in self.chunk_files.live.items() if data and is_eligible(digest)
         )
         if not digests:
             return None
         digest = rng.choice(digests)
-        bit, data = _flip_bit(rng, self._chunk_files.live[digest])
-        self._chunk_files.corrupt(digest, data)
+        bit, data = _flip_bit(rng, self.chunk_files.live[digest])
+        self.chunk_files.corrupt(digest, data)
         self.counts["chunk_flipped"] += 1
         return f"bit {bit} of chunk {digest.hex()}"
 
     def misread_chunks(self, digests: Iterable[bytes] = ()) -> None:
         """Return wrong bits for exactly these chunks from now on. Their files stay intact."""
-        self._chunk_files.misread = set(digests)
+        self.chunk_files.misread = set(digests)
 
     def flip_record_bit(
         self,
@@ -264,7 +262,7 @@ class SimulatedDrive:
     def snapshot_live(self) -> DriveSnapshot:
         """Copy the data directory atomically, even while a node uses it."""
         return DriveSnapshot(
-            self._store.copy(), dict(self._chunk_files.live), self._store.commit_number
+            self._store.copy(), dict(self.chunk_files.live), self._store.commit_number
         )
 
     def roll_back(self, snapshot: DriveSnapshot) -> None:
@@ -276,14 +274,14 @@ class SimulatedDrive:
         self._check_closed()
         self._store.tables = {name: table.copy() for name, table in snapshot.tables.items()}
         self._store.commit_number = snapshot.commit_number
-        self._chunk_files.replace(snapshot.chunks)
-        self._chunk_files.clear_temps()
+        self.chunk_files.replace(snapshot.chunks)
+        self.chunk_files.clear_temps()
 
     # Accessors for the oracle. They have no side effects, and consume no time or randomness.
 
     def stored_at(self, digest: bytes) -> float | None:
         """Return when a chunk was stored, or None if it is not here."""
-        files = self._chunk_files
+        files = self.chunk_files
         return files.stored_at.get(digest) if digest in files.live else None
 
     def watch(self, on_commit: Callable[[Changes], None]) -> None:
@@ -293,21 +291,21 @@ class SimulatedDrive:
     @property
     def chunks_durable(self) -> Mapping[bytes, bytes]:
         """The content of all synced chunks, by digest."""
-        return MappingProxyType(self._chunk_files.durable)
+        return MappingProxyType(self.chunk_files.durable)
 
     @property
     def chunks_flipped(self) -> Set[bytes]:
         """Digests of the chunks corrupted since their last write, even if deleted afterwards."""
-        return self._chunk_files.flipped
+        return self.chunk_files.flipped
 
     @property
     def chunks_quarantined(self) -> Set[bytes]:
-        return self._chunk_files.quarantined
+        return self.chunk_files.quarantined
 
     @property
     def chunks_written(self) -> Mapping[bytes, bytes]:
         """The chunk files that exist now, including those whose names are not synced."""
-        return MappingProxyType(self._chunk_files.live)
+        return MappingProxyType(self.chunk_files.live)
 
     def view(self) -> StoreView:
         """Return a snapshot of the durable tables."""

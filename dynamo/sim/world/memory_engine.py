@@ -41,24 +41,24 @@ class SimEngine(DriveReadHandle):
         free_space: Callable[[], int | None],
         has_reserve: Callable[[], bool] = lambda: True,
     ) -> None:
-        self._store = store
-        self._has_reserve = has_reserve
-        self._free_space = free_space
+        self.store = store
+        self.has_reserve = has_reserve
+        self.free_space = free_space
         self._is_holding = False
         self._changes: RowBeforeImages | None = None
-        self._copy: MemoryCopy | None = None
+        self.current_copy: MemoryCopy | None = None
         self._loaded: set[tuple[str, bytes]] = set()
         self.pending_commit: dict[str, Rows] | None = None
         """The changes of the prepared commit, or None."""
 
     @property
     def is_reserve_low(self) -> bool:
-        return not self._has_reserve()
+        return not self.has_reserve()
 
     def view(self) -> StoreView:
         if self.closed:
             raise StorageFault("The store is closed.")
-        return self._store.view(self)
+        return self.store.view(self)
 
     def view_in_place(self) -> StoreView:
         return self.view()
@@ -78,17 +78,17 @@ class SimEngine(DriveReadHandle):
         return commit_jobs(jobs, self._attempt_commit)
 
     def commit_number(self) -> int:
-        return self._store.commit_number
+        return self.store.commit_number
 
     def bytes_used(self) -> int:
-        return self._store.bytes_used() + self._store.unused_bytes
+        return self.store.bytes_used() + self.store.unused_bytes
 
     def measure_usage(self) -> StoreUsage:
-        used_bytes = self._store.bytes_used()
+        used_bytes = self.store.bytes_used()
         return StoreUsage(self.bytes_used(), used_bytes, used_bytes, self.measure_free_bytes())
 
     def measure_free_bytes(self) -> int:
-        free_bytes = self._free_space()
+        free_bytes = self.free_space()
         return RESERVE_BYTES + (AMPLE_BYTES if free_bytes is None else max(free_bytes, 0))
 
     def remove_unfinished_copies(self) -> tuple[str, ...]:
@@ -98,10 +98,10 @@ class SimEngine(DriveReadHandle):
         self, changes: ChangedKeys, size: int, *, uses_spare: bool, is_optional: bool
     ) -> MemoryCopy:
         spare_file = "/spare/data.mdb" if uses_spare else ""
-        self._copy = MemoryCopy(
-            self._store, changes, partial(setattr, self, "spare_file", spare_file)
+        self.current_copy = MemoryCopy(
+            self.store, changes, partial(setattr, self, "spare_file", spare_file)
         )
-        return self._copy
+        return self.current_copy
 
     def close(self) -> None:
         self.closed = True
@@ -115,7 +115,7 @@ class SimEngine(DriveReadHandle):
         self._is_holding = False
         if self.pending_commit is not None:
             changes, self.pending_commit = self.pending_commit, None
-            self._store.publish(changes)
+            self.store.publish(changes)
 
     # Rows count as uncached until `load`, so that the preloading code is exercised.
 
@@ -138,7 +138,7 @@ class SimEngine(DriveReadHandle):
         return (table, key) in self._loaded
 
     def count(self, table: str) -> int:
-        return len(self._store.tables[table].values)
+        return len(self.store.tables[table].values)
 
     def count_pages(self, table: str) -> int:
         return 0
@@ -152,11 +152,11 @@ class SimEngine(DriveReadHandle):
             self.publish_commit()
             self.hold_commit()
         is_growing = not all(map(is_freeing_job, jobs))
-        free_bytes = self._free_space() if is_growing or not self._has_reserve() else None
+        free_bytes = self.free_space() if is_growing or not self.has_reserve() else None
         if is_growing and free_bytes is not None and free_bytes < 0:
             raise StorageFull
-        transaction = MemoryTransaction(self._store.tables)
-        changed_keys = None if self._copy is None else self._copy.changes
+        transaction = MemoryTransaction(self.store.tables)
+        changed_keys = None if self.current_copy is None else self.current_copy.changes
         outcomes = [transaction.run(job, self._changes, changed_keys) for job in jobs]
         if transaction.has_changes:
             if free_bytes is not None and (free_bytes < 0 or transaction.growth() > free_bytes):
@@ -175,7 +175,7 @@ class MemoryCopy:
     ) -> None:
         self._on_install = on_install
         self.changes: ChangedKeys | None = changes
-        self._store = store
+        self.store = store
         self._tables = MemoryStore().tables
 
     def append(self, table: str, rows: Sequence[tuple[bytes, bytes]]) -> None:
@@ -189,15 +189,15 @@ class MemoryCopy:
         return len(self._tables[table].values)
 
     def inode(self) -> int:
-        return self._store.compactions + 1
+        return self.store.compactions + 1
 
     def sync(self) -> None:
         """Do nothing, because a crash discards the copy."""
 
     def install(self) -> None:
-        self._store.tables.update(self._tables)
-        self._store.unused_bytes = 0
-        self._store.compactions += 1
+        self.store.tables.update(self._tables)
+        self.store.unused_bytes = 0
+        self.store.compactions += 1
         self._on_install()
 
     def close(self) -> None:
@@ -214,7 +214,7 @@ class MemoryEngine(SimEngine):
         self, tables: dict[str, MemoryTable] | None = None, *, bytes_max: int | None = None
     ) -> None:
         super().__init__(MemoryStore(tables), self._free_bytes)
-        self.tables = self._store.tables
+        self.tables = self.store.tables
         self.bytes_max = bytes_max
 
     def _free_bytes(self) -> int | None:

@@ -44,7 +44,7 @@ class MonitoredDrive(SimulatedDrive):
 
     @property
     def bytes_used(self) -> int:
-        return self._store.bytes_used() + self._chunk_files.bytes_used
+        return self._store.bytes_used() + self.chunk_files.bytes_used
 
     @property
     def bytes_free(self) -> int:
@@ -59,7 +59,7 @@ class MonitoredDrive(SimulatedDrive):
     def revision(self) -> tuple[int, int, int]:
         """A value that changes whenever the stored data does."""
         faults = sum(self.counts[event] for event in _CHANGING_EVENTS)
-        return self._store.commit_number, self._chunk_files.change_count, faults
+        return self._store.commit_number, self.chunk_files.change_count, faults
 
     def measure_space(self) -> DiskSpace:
         """Return the space as a file system reports it, which includes the node's reserve."""
@@ -115,7 +115,7 @@ class _MonitoredChunkStore(SimChunkStore):
     def __init__(
         self, drive: MonitoredDrive, process: DiskThreadScheduler, health: DiskHealthTracker
     ) -> None:
-        super().__init__(drive._chunk_files, process, drive.free_space)
+        super().__init__(drive.chunk_files, process, drive.free_space)
         self._drive = drive
         # Simulated calls are generators and not functions, but `watch` only passes them on.
         self._monitored_submit = health.watch("chunks", cast(Any, super()._submit))

@@ -90,6 +90,11 @@ class VirtualTimeScheduler:
         self._numbers = count()
         self._cancelled_count = 0
 
+    @property
+    def queued_count(self) -> int:
+        """The number of calls in memory, including cancelled ones."""
+        return len(self._heap)
+
     def seconds(self) -> float:
         return self.now
 
@@ -139,7 +144,7 @@ class VirtualTimeScheduler:
     def run_until(self, deadline: float) -> None:
         """Run all calls that are due by `deadline`. Then set the time to `deadline`."""
         while self._heap and self._heap[0][0] <= deadline:
-            self._run_next()
+            self.run_next()
         self.now = max(self.now, deadline)
 
     def run_while(self, condition: Callable[[], bool], deadline: float) -> bool:
@@ -151,7 +156,7 @@ class VirtualTimeScheduler:
             if not self._heap or self._heap[0][0] > deadline:
                 self.now = max(self.now, deadline)
                 return False
-            self._run_next()
+            self.run_next()
         return True
 
     def wait(self, work: Deferred[T] | Coroutine[Any, Any, T]) -> T:
@@ -169,7 +174,7 @@ class VirtualTimeScheduler:
         """Run `work` in the background. An error in it is a simulator bug, and aborts the run."""
         ensureDeferred(work).addErrback(lambda failure: self.callLater(0.0, failure.raiseException))
 
-    def _run_next(self) -> None:
+    def run_next(self) -> None:
         time, _, call = heappop(self._heap)
         # Skip stale entries of cancelled or rescheduled calls.
         if not call.due or call._time != time:

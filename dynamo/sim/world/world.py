@@ -114,7 +114,7 @@ class World:
         self.hosts: dict[str, Host] = {}
         self.calm_since: float | None = self.schedule.now
         """When the last fault ended, or None while one is active."""
-        self._settings = settings or {}
+        self.settings = settings or {}
         self._founders = founders or size
         self.only_crashes_since: float | None = float("-inf")
         """When the last fault other than a crash or restart ended, or None while one is active."""
@@ -168,7 +168,7 @@ class World:
         elif self.has_ring_changes and self.hosts:
             primaries = [n for n in self.members if n in self.hosts and is_first(n) and n != name]
             seeds = [self.hosts[primary].machine.ip for primary in primaries] or seeds
-        sections = deepcopy(self._settings)
+        sections = deepcopy(self.settings)
         sections.setdefault("cluster", {}).update(
             name=CLUSTER, seeds=[f"{seed}:{CLUSTER_PORT}" for seed in seeds]
         )

@@ -78,14 +78,14 @@ class Store(CommandedS3Cluster):
         headers = {"Host": host, "X-Forwarded-For": client, "X-Forwarded-Proto": "https"}
         return self.ask("GET", f"{path}?{query}", headers=headers, port=port)
 
-    def _send(
+    def send_to_node(
         self, node: str, method: str, target: str, headers: Mapping[str, str], *rest: Any
     ) -> Any:
         """Forward a command's request for the public address, as a load balancer does."""
         if node == f"https://{PUBLIC_HOST}":
             node = f"http://{LOOPBACK}"
             headers = {**headers, "Host": PUBLIC_HOST, "X-Forwarded-Proto": "https"}
-        return super()._send(node, method, target, headers, *rest)
+        return super().send_to_node(node, method, target, headers, *rest)
 
 
 @pytest.fixture(scope="module")
@@ -203,7 +203,7 @@ def test_links_have_the_address_of_the_login(store: Store, tmp_path: Path) -> No
     variables = dict.fromkeys(("DYNAMO_NODE", "DYNAMO_CA", "DYNAMO_KEY", "DYNAMO_ADMIN_TOKEN"))
     variables |= dict.fromkeys(("XDG_CONFIG_HOME", "XDG_STATE_HOME"), str(tmp_path))
     timing = Timing(store.reactor.seconds, store.cluster.pass_time, store.wall_clock)
-    with patch.object(ConnectionPools, "send", store._send):
+    with patch.object(ConnectionPools, "send", store.send_to_node):
         for line, _ in COMMAND.findall(read_block("The public address of links", "sh")):
             result = CliRunner(env=variables).invoke(root, line, store.app, obj=Session(timing))
             assert result.exit_code == 0, result.output

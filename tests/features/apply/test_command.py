@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from dynamo.features.access import keys_api
@@ -294,10 +295,12 @@ def test_access_key_cannot_apply(app) -> None:
 
 def test_older_node_is_refused_before_any_change(app, monkeypatch) -> None:
     """Release 0.7.0 rejects the fields that it does not know."""
+
+    class OlderKey(msgspec.Struct, forbid_unknown_fields=True):
+        name: str = ""
+
     read_json = keys_api.read_json
-    monkeypatch.setattr(
-        keys_api, "read_json", lambda request, *_: read_json(request, keys_api._KeyRotationJson)
-    )
+    monkeypatch.setattr(keys_api, "read_json", lambda request, *_: read_json(request, OlderKey))
     assert "runs release 0.7.0 or earlier" in app.apply(PLAIN, status=1).stderr
     assert list_writes(app.cluster) == []
 

@@ -98,9 +98,9 @@ def test_a_standby_that_an_earlier_release_has_refreshed_in_part_catches_up(old,
     for key in ("changed", "deleted"):
         old.s3.put(key, b"first")
     old.run("make dir")
-    finish = RestoreRun._finish_bucket
+    finish = RestoreRun.finish_bucket
     with monkeypatch.context() as patch:
-        patch.setattr(RestoreRun, "_finish_bucket", lambda *a, **_: finish(*a, is_recorded=False))
+        patch.setattr(RestoreRun, "finish_bucket", lambda *a, **_: finish(*a, is_recorded=False))
         new.run("restore dir")
     old.s3.ask("DELETE", f"/{BUCKET}/deleted")
     old.s3.put("changed", b"second")

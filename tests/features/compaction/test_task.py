@@ -30,13 +30,13 @@ class Store(S3Cluster):
 
     def leave_free_pages(self, *names):
         for name in names:
-            self.nodes[name].engine._store.unused_bytes = 1000 * MIB
+            self.nodes[name].engine.store.unused_bytes = 1000 * MIB
 
     def count_compactions(self):
-        return [node.engine._store.compactions for node in self.nodes.values()]
+        return [node.engine.store.compactions for node in self.nodes.values()]
 
     def list_copying(self):
-        copies = {name: node.engine._copy for name, node in self.nodes.items()}
+        copies = {name: node.engine.current_copy for name, node in self.nodes.items()}
         return [name for name, copy in copies.items() if copy and copy.changes]
 
     def problems(self):
@@ -193,13 +193,13 @@ def test_a_copy_that_does_not_fit_is_not_begun_and_a_spare_directory_helps(store
     assert (problem["code"], problem["severity"]) == ("compaction_blocked", "warn")
     assert "524 MB of unused space" in problem["says"]
     assert problem["do"][0]["command"].endswith("/store/spare")
-    assert engine._copy is None
+    assert engine.current_copy is None
 
     assert store.hold().status == 200
     usage = usage._replace(spare_free_bytes=600 * MIB)
     store.cluster.pass_time(15)
     assert store.problems()[0]["do"][0]["command"].startswith("dynamo snapshot release")
-    assert engine._copy is None
+    assert engine.current_copy is None
     store.cluster.until(lambda: store.count_compactions()[0], "n1 compacts after the hold")
 
 

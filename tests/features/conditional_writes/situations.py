@@ -183,8 +183,8 @@ def leave_a_settled_tombstone_with_one_owner(stage):
     stage.put("x", "old")
     stage.delete("x", "gone")
     collector = stage.node("1").tombstone_collector
-    names, batch = collector.rounds.participants(), collector._next_batch()
-    stage.cluster.run(collector._purge_everywhere(names, batch))
+    names, batch = collector.rounds.participants(), collector.next_batch()
+    stage.cluster.run(collector.purge_everywhere(names, batch))
     stage.reach("1", TombstonePurge="234xy")
     stage.cluster.reap()
     assert [len(stage.node(role).owned(stage.key).versions) for role in "123"] == [1, 0, 0]

@@ -65,7 +65,7 @@ class GatedPeer(FarPeer):
         api = PeerApi(
             there.local, Loner(), None, None, PEER_MESSAGES, there.tombstone_responder.fences
         )
-        why = api._rejection_reason(origin, {type(op)})
+        why = api.rejection_reason(origin, {type(op)})
         if not why and (answer.called or not self._here.alive):
             there.local.call(op).addErrback(lambda failure: failure.trap(DynamoError))
         elif not why:
@@ -109,7 +109,7 @@ class Stage:
     def _gate(self, role):
         view = self.node(role).view
         view.knows_hints = False  # Gossip takes longer than these stories.
-        view._far = {name: GatedPeer(self, role, other) for other, name in self.names.items()}
+        view.far_peers = {name: GatedPeer(self, role, other) for other, name in self.names.items()}
 
     def node(self, role):
         return self.cluster.nodes[self.names[role]]

@@ -114,13 +114,13 @@ def test_a_stalled_process_that_is_not_blocked_is_neither_blamed_nor_killed(host
     child = Mock(index=1, status=status, left_report=None, is_stalled=True, missed_heartbeats=30)
     child.check_blocked.return_value = False
     supervisor = HostSupervisor(Mock(), host.roster, Clock(), Mock(), run_inline)
-    supervisor._children[2] = Mock(is_serving=True)
+    supervisor.children[2] = Mock(is_serving=True)
     host.roster.on_change = lambda: None
     for is_blocked, fault in ((False, ""), (True, "does not answer")):
         child.check_blocked.return_value = is_blocked
         host.roster.observe({1: child})
         host.pass_time(15)
-        supervisor._kill_if_hung(child)
+        supervisor.kill_if_hung(child)
         assert (host.faults()[1], child.signal.called) == (fault, is_blocked)
 
 
@@ -131,11 +131,11 @@ def test_the_other_processes_learn_for_a_while_that_one_is_starved(
     supervisor = HostSupervisor(Mock(), host.roster, Clock(), Mock(), run_inline)
     primary = Mock(is_stalled=False)
     starved = Mock(is_stalled=True, missed_heartbeats=4, check_runnable=lambda: is_runnable)
-    supervisor._children = {0: primary, 1: starved}
+    supervisor.children = {0: primary, 1: starved}
     reported_s = []
     for _ in range(STARVED_HEARTBEATS + 1):
         primary.missed_heartbeats = 0
-        Deferred.fromCoroutine(supervisor._send_heartbeats())
+        Deferred.fromCoroutine(supervisor.send_heartbeats())
         reported_s.append(primary.send_command.call_args.args[0].starved_s)
         starved.is_stalled = False
     assert reported_s == [starved_s] * STARVED_HEARTBEATS + [0.0]

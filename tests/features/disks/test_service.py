@@ -104,10 +104,10 @@ def test_a_copy_does_not_replace_a_disk_that_is_slow_to_answer(
 ) -> None:
     copy = machine.mount("copy")
     shutil.copytree(small, copy, dirs_exist_ok=True)
-    probe = DiskService._probe
+    probe = DiskService.probe_folder
     monkeypatch.setattr(
         DiskService,
-        "_probe",
+        "probe_folder",
         lambda own, at: succeed(TIMED_OUT_PROBE) if at == small else probe(own, at),
     )
     with pytest.raises(OperationRefused, match="under another path, or a copy"):

@@ -78,7 +78,7 @@ class OneFile(CodedCluster):
 
     def fill_stores(self) -> None:
         for node in self.up:
-            node.engine._free_space = lambda: -1
+            node.engine.free_space = lambda: -1
 
     def downgrade(self, name: str) -> None:
         for node in self.up:
@@ -390,7 +390,7 @@ def test_leavers_are_released_only_by_a_round_of_all_who_may_have_the_record(obs
     elif obstacle != "no leaver":
         cluster.change(*members[:2])
     freeing.rounds = Mock(run=AsyncMock())
-    cluster.run(freeing._release_leavers(members, {cluster.content: state}))
+    cluster.run(freeing.release_leavers(members, {cluster.content: state}))
     assert freeing.rounds.run.await_count == (not obstacle)
 
 
@@ -408,7 +408,7 @@ def test_the_sweep_of_a_purged_bucket_spares_a_set_aside_file_until_it_is_discar
     cluster = OneFile()
     cluster.commit(cluster.third, partial(remove_all, set_aside.set_aside))
     purge_bucket(cluster)
-    sweep = cluster.freeing._purge_deleted_buckets
+    sweep = cluster.freeing.purge_deleted_buckets
     assert [cluster.run(sweep()) for _ in range(4)] == [True, True, True, False]
     cluster.commit(cluster.third, set_aside.discard_rows)
     assert (cluster.run(sweep()), len(cluster.placed())) == (False, 3)
@@ -416,7 +416,7 @@ def test_the_sweep_of_a_purged_bucket_spares_a_set_aside_file_until_it_is_discar
     assert [cluster.run(sweep()) for _ in range(2)] == [True, False]
     assert cluster.fragments(cluster.leader) == []
     assert not cluster.freeing.plans.watched_buckets
-    assert not cluster.freeing._drained_buckets
+    assert not cluster.freeing.drained_buckets
 
 
 def test_each_step_of_a_sweep_needs_all_members_but_no_free_space():
@@ -425,9 +425,9 @@ def test_each_step_of_a_sweep_needs_all_members_but_no_free_space():
     cluster.fill_stores()
     for holder_count in (3, 2):
         cluster.cut(cluster.third)
-        assert not cluster.run(cluster.freeing._purge_deleted_buckets())
+        assert not cluster.run(cluster.freeing.purge_deleted_buckets())
         cluster.heal(cluster.third)
-        assert cluster.run(cluster.freeing._purge_deleted_buckets())
+        assert cluster.run(cluster.freeing.purge_deleted_buckets())
         assert len(cluster.placed()) == holder_count
 
 
@@ -436,15 +436,15 @@ def test_a_sweep_skips_no_row_and_keeps_the_progress_of_other_buckets():
     freeing = cluster.freeing
     (row,) = cluster.nodes[cluster.leader].engine.view().keys(fragment_rows.FRAGMENTS, b"")
     purge_bucket(cluster)
-    freeing._drained_buckets[b"other"] = garbage_collection._BucketSweep()
-    assert cluster.run(freeing._purge_deleted_buckets())
-    sweep = freeing._drained_buckets.pop(cluster.bucket_id)
+    freeing.drained_buckets[b"other"] = garbage_collection.BucketSweep()
+    assert cluster.run(freeing.purge_deleted_buckets())
+    sweep = freeing.drained_buckets.pop(cluster.bucket_id)
     for start in (row + b"\0", b""):
         sweep.due_at = freeing.rounds.clock.seconds()
-        assert cluster.run(freeing._sweep_bucket(cluster.bucket_id, sweep))
+        assert cluster.run(freeing.sweep_bucket(cluster.bucket_id, sweep))
         assert sweep.start == start
-    assert not cluster.run(freeing._purge_deleted_buckets())
-    assert list(freeing._drained_buckets) == [b"other"]
+    assert not cluster.run(freeing.purge_deleted_buckets())
+    assert list(freeing.drained_buckets) == [b"other"]
 
 
 def test_a_reply_without_a_vote_frees_no_bucket():
@@ -452,7 +452,7 @@ def test_a_reply_without_a_vote_frees_no_bucket():
     purge_bucket(cluster)
     handlers = cluster.nodes[cluster.third].local.handlers
     handlers[messages.BucketsFreed] = lambda _: messages.YesReply(())
-    assert not cluster.run(cluster.freeing._purge_deleted_buckets())
+    assert not cluster.run(cluster.freeing.purge_deleted_buckets())
 
 
 def test_a_page_of_a_sweep_is_bounded_by_rows_and_chunks(monkeypatch):
@@ -463,7 +463,7 @@ def test_a_page_of_a_sweep_is_bounded_by_rows_and_chunks(monkeypatch):
         cluster.commit("n1", partial(fragment_rows.put_fragment, row=row, fragment=fragment))
     cluster.commit("n1", lambda txn, _: txn.put(fragment_rows.FRAGMENTS, rows[1], b"corrupt"))
     bucket_id = b"other id".ljust(16)
-    read = partial(garbage_collection._read_contents, cluster.nodes["n1"].engine.view(), bucket_id)
+    read = partial(garbage_collection.read_contents, cluster.nodes["n1"].engine.view(), bucket_id)
     monkeypatch.setattr(garbage_collection, "BATCH", 2)
     assert list(read(rows[2])) == rows[2:6]
     monkeypatch.setattr(garbage_collection, "BATCH_CHUNKS_MAX", 1)

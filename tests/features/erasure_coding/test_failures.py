@@ -119,14 +119,14 @@ def test_a_holder_that_hangs_does_not_stop_a_rebuild() -> None:
 def test_miscomputing_member_corrupts_no_fragment(
     monkeypatch: pytest.MonkeyPatch, lost: int
 ) -> None:
-    cluster, usual = stored(), stripes._compute_for_peer
+    cluster, usual = stored(), stripes.compute_reply
     before = disks(cluster)
 
     def flipped(*given: Any) -> Any:
         reply = usual(*given)
         return type(reply)(reply.data[::-1], reply.digest, reply.sizes)
 
-    monkeypatch.setattr(stripes, "_compute_for_peer", flipped)
+    monkeypatch.setattr(stripes, "compute_reply", flipped)
     cluster.replace_disks(cluster.holders()[lost])
     settle(cluster)
     assert disks(cluster) == before

@@ -169,8 +169,8 @@ def test_a_full_owner_frees_its_part_of_an_upload_that_succeeded_without_it() ->
 
 def join(cluster: CodedCluster, zone: str) -> None:
     """Add n5 in this zone."""
-    layout = cluster._layout()
-    cluster._adopt(layout.change([*layout.members, RingMember("n5", zone=zone)], ""))
+    layout = cluster.find_layout()
+    cluster.adopt_layout(layout.change([*layout.members, RingMember("n5", zone=zone)], ""))
     cluster.switch()
     cluster.end()
     cluster.compare_all()

@@ -172,7 +172,7 @@ def test_release_0_6_and_this_one_read_each_others_session_tokens():
     assert open_token(KEY, "id", TOKEN_OF_0_6) == (CONTENT, LoginFacts())
     token = seal_token(KEY, CONTENT, LoginFacts("sts a"))
     sealed = base64.urlsafe_b64decode(token + "==")
-    packed = session_token._make_cipher(KEY, "id").decrypt(bytes(12), sealed, None)
+    packed = session_token.make_cipher(KEY, "id").decrypt(bytes(12), sealed, None)
     assert msgspec.msgpack.decode(zlib.decompress(packed), type=TokenContent) == CONTENT
 
 
@@ -185,7 +185,7 @@ def test_a_session_token_opens_only_unchanged():
     for arguments in ((KEY, "other", token), (b"x", "id", token), (KEY, "id", f"!!!!{token}")):
         assert open_token(*arguments) is None
     assert open_token(KEY, "id", "é") is None
-    assert session_token._encode_token(base64.b64decode("AAAX")) == "AAAX"
+    assert session_token.encode_token(base64.b64decode("AAAX")) == "AAAX"
 
 
 def test_only_a_console_subject_of_release_0_6_loses_its_name():

@@ -110,7 +110,7 @@ class SimulatedStore(Cluster):
         self.run(3)
 
     def call(self, name: str, token: str, line: str, body: Any = b"") -> Any:
-        return json.loads(self._send_request(name, request(token, line, body)).body)
+        return json.loads(self.send_request(name, request(token, line, body)).body)
 
     def list_statuses(self) -> list[str]:
         keys = self.call("n1", ADMIN, "GET /v1/keys")["keys"]

@@ -72,7 +72,7 @@ class Expiring:
 
     def expiring(self, expiry: FileExpirer) -> Coroutine[Any, Any, None]:
         """Find the due versions of the file "k" now, and return the work that expires them."""
-        review = expiry._start_review(self.cluster.nodes["n1"].buckets.get("b"))
+        review = expiry.start_review(self.cluster.nodes["n1"].buckets.get("b"))
         files = self.bucket.page().versions
         due = [(file.id, review.successors) for file in files if review.review(file) == "delete"]
 
@@ -448,7 +448,7 @@ def test_a_file_that_cannot_be_read_does_not_keep_the_others_from_expiring() -> 
             self, bucket: str, key: str, upload_id: str, initiated_ms: int
         ) -> None: ...
 
-    task._expiry = Unreadable()
+    task.expiry = Unreadable()
     for number in range(12):
         world.bucket.put(f"k{number}", b"x")
     world.cluster.pass_time(2 * DAY_S)
@@ -467,7 +467,7 @@ def test_a_scan_reads_only_its_prefixes_and_continues_after_a_restart(
     world = Expiring(*(rule(each, days=9) for each in ("b/", "b/1", "d/")), disabled, versioning="")
     for folder, number in itertools.product("abcde", range(3)):
         world.bucket.put(f"{folder}/{number}", b"x")
-    node, read_page, seen = world.cluster.nodes["n1"], LifecycleTask._read_page, []
+    node, read_page, seen = world.cluster.nodes["n1"], LifecycleTask.read_page, []
 
     def record_page(*arguments: Any) -> Any:
         seen.extend(page := read_page(*arguments))
@@ -480,7 +480,7 @@ def test_a_scan_reads_only_its_prefixes_and_continues_after_a_restart(
         world.cluster.run(task.step())
         return b" ".join(key for key, _ in seen)
 
-    monkeypatch.setattr(LifecycleTask, "_read_page", record_page)
+    monkeypatch.setattr(LifecycleTask, "read_page", record_page)
     pages = [b"b/0 b/1 b/2 d/0", b"b/2 d/0 d/1 d/2", b"d/1 d/2", b""]
     assert [restart_and_step() for _ in pages] == pages
     assert [restart_and_step(1) for _ in pages] == pages

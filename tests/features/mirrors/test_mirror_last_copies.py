@@ -160,7 +160,7 @@ def test_a_fetch_that_is_interrupted_brings_no_deleted_file_back(sites, monkeypa
     here.ask("DELETE", "/box/file")
     here.mirror_to(there)
     settle(here)
-    copies, store = there.history(), TargetCopyImporter._import_version
+    copies, store = there.history(), TargetCopyImporter.import_version
     here.restart(wipe=True)
     here.cluster.pass_time(2)
     here.make_bucket()
@@ -170,7 +170,7 @@ def test_a_fetch_that_is_interrupted_brings_no_deleted_file_back(sites, monkeypa
         await store(*arguments)
         raise NotReady("The node stops.")
 
-    monkeypatch.setattr(TargetCopyImporter, "_import_version", store_and_fail)
+    monkeypatch.setattr(TargetCopyImporter, "import_version", store_and_fail)
     mirror = here.mirror_to(there)
     for _ in range(4):
         here.resume(mirror, "fetch")

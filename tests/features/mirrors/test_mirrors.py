@@ -279,9 +279,9 @@ def test_mirrored_write_does_not_loop_back(monkeypatch):
     here.mirror_to(there)
     there.mirror_to(here)
     settle(*sites)
-    sent, send = [], replicator.ClusterSyncBatch._send_offers
+    sent, send = [], replicator.ClusterSyncBatch.send_offers
     monkeypatch.setattr(
-        replicator.ClusterSyncBatch, "_send_offers", lambda s, o: sent.extend(o) or send(s, o)
+        replicator.ClusterSyncBatch, "send_offers", lambda s, o: sent.extend(o) or send(s, o)
     )
     here.put("file")
     settle(*sites)

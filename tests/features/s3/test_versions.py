@@ -87,7 +87,7 @@ def test_deleting_many_objects_fails_if_no_disk_has_space_for_the_markers() -> N
     s3.put("k")
     for node in s3.cluster.nodes.values():
         node.engine.bytes_max = 0
-        node.engine._has_reserve = lambda: False
+        node.engine.has_reserve = lambda: False
     body = b"<Delete><Object><Key>k</Key></Object></Delete>"
     digest = {"content-md5": base64.b64encode(hashlib.md5(body).digest()).decode()}
     assert s3.ask("POST", "/box?delete", body, digest).error == (507, "SlowDown")

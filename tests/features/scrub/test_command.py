@@ -50,7 +50,7 @@ class Store(ServedCluster):
             )
 
     def chunks(self, name):
-        return self.world.hosts[name].drive._chunk_files
+        return self.world.hosts[name].drive.chunk_files
 
     def rot(self, *names):
         with self:

@@ -91,7 +91,7 @@ def test_the_old_secret_can_go_as_soon_as_the_node_is_ready_with_both(
 
 
 def start_with_secret(cluster: Cluster, name: str, secret: object) -> None:
-    cluster.world._settings["cluster"]["secret"] = secret
+    cluster.world.settings["cluster"]["secret"] = secret
     cluster.world.set_weight(name, 1.0)  # This builds the node's configuration again.
     cluster.world.start(name)
 

@@ -65,7 +65,7 @@ class Rotating(Cluster):
             keys = self.world.node(name).access_setup.keys
             assert self.part(name).local_secrets.current.secrets == (new,) != (OLD,)
             assert keys.secrets_of(self.key.id, 0)[0] == self.key.secret
-            assert all(unwrap(each, [new]) for each in keys.sealing._wrapped_keys.values())
+            assert all(unwrap(each, [new]) for each in keys.sealing.wrapped_keys)
         return new
 
 
@@ -131,7 +131,7 @@ def test_a_node_that_is_left_out_needs_the_new_secret_by_hand(cluster: Rotating)
     assert not cluster.world.node("n2").view.is_healthy("n1")
     assert cluster.part("n1").latest is None
     cluster.kill("n1")
-    cluster.world._settings["cluster"]["secret"] = new
+    cluster.world.settings["cluster"]["secret"] = new
     cluster.world.set_weight("n1", 1.0)
     cluster.start("n1")
     cluster.run(10)
@@ -166,7 +166,7 @@ def readable_by(cluster: Rotating, name: str) -> set[str]:
     part = cluster.part(name)
     change, own = part.latest, part.local_secrets.current
     sealed = (change.sealed_new, change.sealed_for_clients, *change.sealed_linked)
-    return {*own.secrets, *own.former, part._delivered_secret, *map(part._unseal, sealed)}
+    return {*own.secrets, *own.former, part.delivered_secret, *map(part.unseal, sealed)}
 
 
 @pytest.mark.parametrize("restarted", ["n1", pytest.param("n2", marks=pytest.mark.long)])

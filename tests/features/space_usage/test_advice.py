@@ -105,7 +105,7 @@ def test_a_full_disk_takes_delete_markers_until_half_of_its_reserve_is_used() ->
     engine.bytes_max = 0
     assert store.ask("PUT", "/docs/g", b"content").status == 507
     assert store.ask("DELETE", "/docs/f").status == 204
-    engine._has_reserve = lambda: False
+    engine.has_reserve = lambda: False
     assert not store.kernel.storage.records.may_use_reserve([make_delete_marker(b"write")])
 
 

@@ -154,10 +154,10 @@ def test_progress_is_not_visible_as_a_file_and_costs_nothing_when_idle() -> None
     store.ask("DELETE", f"/{BUCKET}/a")
     store.settle(3)
     coordinator = store.cluster.nodes["n1"].coordinator
-    (worker,) = store.cluster.nodes["n1"].deliveries._workers.values()
+    (worker,) = store.cluster.nodes["n1"].deliveries.workers.values()
 
     def read_progress():
-        return store.cluster.run(coordinator.get(BUCKET, worker.record._key, options=STRICT)).record
+        return store.cluster.run(coordinator.get(BUCKET, worker.record.key, options=STRICT)).record
 
     saved = read_progress()
     store.cluster.pass_time(100)

@@ -247,4 +247,4 @@ def test_spooled_bytes_wait_on_disk_and_give_their_space_back(tmp_path: Path) ->
     ]
     assert [end.result for end in ends] == ["passed", "refused"]
     assert b"".join(got) == b"".join(pieces)
-    assert spool._file is None
+    assert spool.file_bytes is None

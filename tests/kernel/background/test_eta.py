@@ -101,5 +101,5 @@ def test_a_task_with_very_short_steps_keeps_few_samples() -> None:
     estimate = EtaEstimator()
     for done in range(1, 30_001):
         estimate.add_step(0.001, done)
-    assert len(estimate._samples) < 500
+    assert estimate.sample_count < 500
     assert estimate.seconds_left(5000) == pytest.approx(5.0)

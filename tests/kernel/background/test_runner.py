@@ -176,24 +176,24 @@ class Works:
     has worked."""
 
     def __init__(self, clock: Clock, runner: Runner) -> None:
-        self._clock, self._runner = clock, runner
+        self.clock, self.runner = clock, runner
         self.worked: dict[str, float] = {}
 
     def add(self, name: str, seconds: float, **more: Any) -> ScheduledTask:
         self.worked[name] = 0.0
 
         async def step() -> bool:
-            await deferLater(self._clock, seconds)
+            await deferLater(self.clock, seconds)
             self.worked[name] += seconds
             return True
 
-        return self._runner.add(ScriptedTask(name, step, idle_s=10.0, **more))
+        return self.runner.add(ScriptedTask(name, step, idle_s=10.0, **more))
 
     def run(self, seconds: float) -> None:
-        until = self._clock.seconds() + seconds
-        while self._clock.seconds() < until:
-            due = min(call.getTime() for call in self._clock.getDelayedCalls())
-            self._clock.advance(max(0.0, min(due, until) - self._clock.seconds()))
+        until = self.clock.seconds() + seconds
+        while self.clock.seconds() < until:
+            due = min(call.getTime() for call in self.clock.getDelayedCalls())
+            self.clock.advance(max(0.0, min(due, until) - self.clock.seconds()))
 
 
 class Granted(AdmissionControl):
@@ -229,7 +229,7 @@ def test_busy_tasks_divide_the_share_by_weight() -> None:
     busy.run(100)
     assert busy.worked["handoff"] / 100 == pytest.approx(0.15, abs=0.01)
     assert busy.worked["scrub"] / 100 == pytest.approx(0.05, abs=0.01)
-    busy._runner.pause("scrub")
+    busy.runner.pause("scrub")
     before = dict(busy.worked)
     busy.run(100)
     assert (busy.worked["handoff"] - before["handoff"]) / 100 == pytest.approx(0.2, abs=0.01)
@@ -267,11 +267,11 @@ def test_a_long_step_pauses_between_its_pieces(share: float, part: float) -> Non
     async def step() -> bool:
         while True:
             await task.throttle()
-            await deferLater(busy._clock, 0.1)
+            await deferLater(busy.clock, 0.1)
             worked[0] += 0.1
 
     task = ScriptedTask("copy", step, idle_s=10.0)
-    busy._runner.add(task)
+    busy.runner.add(task)
     busy.run(GROWTH_S)
     worked[0] = 0.0
     busy.run(50)

@@ -105,7 +105,7 @@ def test_a_rejected_or_empty_change_blocks_no_other() -> None:
 def test_a_change_that_gets_no_claim_says_that_it_was_not_made() -> None:
     cluster = TestCluster(3)
     for node in cluster.up:
-        node.coordinator.buckets.ballots._claims.grant("\0turn/b", 2**62, "other", now=1e12)
+        node.coordinator.buckets.ballots.claims.grant("\0turn/b", 2**62, "other", now=1e12)
     with pytest.raises(NotReady, match="this change was not made"):
         cluster.run(set_property(cluster, "n1", r=1))
     assert settled(cluster).r is None

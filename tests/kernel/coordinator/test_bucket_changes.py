@@ -479,14 +479,14 @@ def delete_with(
 ) -> Deferred[object]:
     """Delete the bucket if it is empty, and await `between` after the second look for files."""
     closing = cluster.nodes[at].coordinator.closer
-    look, looks = closing._require_empty, count(1)
+    look, looks = closing.require_empty, count(1)
 
     async def require_empty(name: str, refusal: Exception) -> None:
         await look(name, refusal)
         if next(looks) == 2:
             await between()
 
-    closing._require_empty = require_empty
+    closing.require_empty = require_empty
     done = cluster.begin(closing.delete_if_empty("b", FileExists("b", "k")))
     return done.addErrback(lambda failure: failure.value)
 
@@ -629,4 +629,4 @@ def test_a_node_forgets_that_a_deleted_bucket_was_closing() -> None:
 
     write_while_closing("one")
     write_while_closing("two")
-    assert list(coordinator.closer._blocked_since) == ["two"]
+    assert coordinator.closer.blocked_buckets == ["two"]

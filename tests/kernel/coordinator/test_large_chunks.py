@@ -140,4 +140,4 @@ def test_a_waiting_upload_gives_up_the_memory_of_its_unfinished_chunk(tmp_path, 
     if outcome != "cancelled":
         assert now(chunk) == CONTENT
     assert budget.used == 0
-    assert len(spool._free_slots) == SLOTS_MAX
+    assert spool.free_slot_count == SLOTS_MAX

@@ -51,7 +51,7 @@ def test_a_read_repairs_an_owner_whose_record_is_missing_or_old(
     cluster.pass_time(1)
     assert mended(cluster)
     assert cluster.stream("n3", "k", r=1) == body
-    assert ("repair", "ok") in cluster.nodes["n2"].metrics._outcomes
+    assert cluster.nodes["n2"].metrics.count_operations("repair", "ok")
 
 
 def test_a_read_repairs_the_replica_of_the_coordinator() -> None:
@@ -107,7 +107,7 @@ def test_the_number_of_parallel_repairs_is_limited(monkeypatch: pytest.MonkeyPat
     assert cluster.bodies("n2", "k", r=3) == [b"new"]
     cluster.pass_time(1)
     assert not mended(cluster)
-    assert ("repair", "skipped") in cluster.nodes["n2"].metrics._outcomes
+    assert cluster.nodes["n2"].metrics.count_operations("repair", "skipped")
 
 
 def test_a_repair_that_fails_makes_room_for_the_next(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -210,13 +210,13 @@ def test_a_listed_record_is_decoded_about_once(size, stamp, monkeypatch):
         cluster.pass_time(1)
     store(cluster, [version_key(key, stamp) for key in KEYS], FILE)
     decoded_rows = []
-    decode_record = row_codec._decode_record
+    decode_record = row_codec.decode_record_payload
 
     def decode(row):
         decoded_rows.append(row)
         return decode_record(row)
 
-    monkeypatch.setattr(row_codec, "_decode_record", decode)
+    monkeypatch.setattr(row_codec, "decode_record_payload", decode)
     assert [each.key for each in page(cluster, "n1").objects] == KEYS
     assert len(KEYS) <= len(decoded_rows) < 1.1 * len(KEYS) + size * 40
 

@@ -209,11 +209,11 @@ def test_a_failing_disk_keeps_the_node_silent_until_it_works() -> None:
         assert bench.sent() == []
         bench.clock.advance(1.0)
         assert bench.done.count(("save", 2)) == turn + 1
-    assert len(bench.shell._pending) <= PENDING_MAX
+    assert bench.shell.pending_count <= PENDING_MAX
     assert bench.shell.dropped["unsendable"] > 1000
     bench.saved()
     assert {incarnation for _, incarnation in bench.sent()} == {2}
-    assert bench.shell._pending == type(bench.shell._pending)()
+    assert bench.shell.pending_count == 0
 
 
 def test_a_slow_disk_makes_no_member_suspect() -> None:
@@ -280,7 +280,7 @@ def test_a_callback_that_raises_does_not_stop_gossip() -> None:
 def test_nothing_happens_after_a_stop() -> None:
     """Late answers from the disk, a probe, an exchange or the network have no effect."""
     bench = Bench().founded().know(B)
-    bench.shell._execute([ProbeByStream(B, 1)])
+    bench.shell.execute([ProbeByStream(B, 1)])
     bench.hear(Ping(origin(record("x", 9, address="10.0.0.9:1")), 1, "me", 7))
     bench.accuse()
     bench.shell.stop()
@@ -291,7 +291,7 @@ def test_nothing_happens_after_a_stop() -> None:
         asked.callback(State(CLUSTER, origin(B), state.members))
     bench.hear(Ping(origin(B), 5, "me", 7))
     bench.clock.advance(60)
-    assert (bench.done, list(bench.shell._pending)) == ([], [])
+    assert (bench.done, bench.shell.pending_count) == ([], 0)
     assert bench.clock.getDelayedCalls() == []
 
 
@@ -317,7 +317,7 @@ def test_a_leave_is_saved_then_announced_and_then_gossip_stops() -> None:
 
 def sealed(inner: bytes) -> bytes:
     """Return a datagram of this cluster with these inner bytes and a valid checksum."""
-    inner = GossipCodec(CLUSTER)._cluster_hash + inner
+    inner = GossipCodec(CLUSTER).cluster_hash + inner
     return bytes([VERSION]) + zlib.crc32(inner).to_bytes(4) + inner
 
 

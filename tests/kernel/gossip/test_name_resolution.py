@@ -134,4 +134,4 @@ def test_remembered_names_and_parallel_lookups_are_limited() -> None:
         resolver.resolve_cached(f"g{i}.lan:1")
         resolver.resolve_cached(f"10.{i >> 16}.{i >> 8 & 255}.{i & 255}:1")
         clock.asked[-1][1].called or clock.asked[-1][1].errback(DNSLookupError())
-    assert len(resolver._cache) == NAMES_MAX
+    assert resolver.cached_count == NAMES_MAX

@@ -46,7 +46,6 @@ from dynamo.kernel.gossip.swim.messages import (
 )
 from tests.support.examples import examples
 from tests.support.swim_machine import Bed, origin, record, sent
-from tests.support.swim_node import count_pending_updates
 
 OF = origin(record("b", 3))
 MESSAGES: list[Message] = [
@@ -319,7 +318,7 @@ def _framed(one: GossipCodec, message: bytes) -> bytes:
     """Return a datagram with a valid checksum around any bytes."""
     import zlib
 
-    inner = one._cluster_hash + message
+    inner = one.cluster_hash + message
     return b"\x01" + zlib.crc32(inner).to_bytes(4) + inner
 
 
@@ -327,12 +326,12 @@ def test_pings_from_elsewhere_use_up_no_updates() -> None:
     """With a secret, an attacker can still send an old ping again."""
     bed = Bed().know(*[record(f"m{i}") for i in range(5)])
     old = Ping(origin(record("m1")), 1, "me", bed.swim.me.identity)
-    waiting = count_pending_updates(bed.swim)
+    waiting = bed.swim.pending_updates
     assert waiting > 0
     for _ in range(100):
         ((where, answer),) = sent(bed.receive(old, "attacker:1"), Ack)
         assert (where, answer.updates) == ("attacker:1", ())
-    assert count_pending_updates(bed.swim) == waiting
+    assert bed.swim.pending_updates == waiting
 
 
 def test_a_long_message_has_less_space_for_updates() -> None:

@@ -19,7 +19,7 @@ def test_helpers_run_on_third_hosts_if_there_are_any() -> None:
     for hosts, wanted in ((3, "n2"), (2, "n0")):
         net = SwimNetwork(1)
         net.grow_hosts(hosts, 4)
-        helpers = net.nodes["n0"].swim._prober._choose_relays("n1/2")
+        helpers = net.nodes["n0"].swim.prober.choose_relays("n1/2")
         assert [host_of(entry.member.name) for entry in helpers] == [wanted] * 3
 
 

@@ -10,7 +10,7 @@ from tests.support.swim_machine import Bed, origin, record, sent
 def bed_with(*members: MemberRecord) -> Bed:
     """Return a machine that knows these members and has no updates to send."""
     bed = Bed().know(*members)
-    bed.swim._disseminator.rumours.clear()
+    bed.swim.disseminator.rumours.clear()
     return bed
 
 
@@ -56,8 +56,9 @@ def test_a_flood_of_requests_does_not_fill_the_memory_of_a_helper() -> None:
     me = bed.swim.me
     for i in range(3000):
         bed.receive(PingRequest(origin(record("q")), i, "b", 98, "b:7000", 30_000_000))
-    assert len(bed.swim._relays._relays) == 256
     assert bed.swim.counters["relays_full"] == 3000 - 256
     assert sent(bed.receive(Ping(origin(record("b")), 1, me.name, me.identity)), Ack)
     bed.run(61)
-    assert len(bed.swim._relays._relays) == 0
+    for i in range(3000, 3256):
+        bed.receive(PingRequest(origin(record("q")), i, "b", 98, "b:7000", 30_000_000))
+    assert bed.swim.counters["relays_full"] == 3000 - 256, "all requests have expired"

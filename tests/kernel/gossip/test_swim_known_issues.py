@@ -269,14 +269,14 @@ def test_dead_members_get_gossip_only_for_a_while() -> None:
     net.kill("n3")
     net.run(10 + LAN.gossip_to_dead)
     heard: list[str] = []
-    send = net._send
+    send = net.send_datagram
 
     def spy(node: Any, effect: Any) -> None:
         if effect.address == "n3:7000":
             heard.append(type(effect.message).__name__)
         send(node, effect)
 
-    net._send = spy  # type: ignore[method-assign]
+    net.send_datagram = spy  # type: ignore[method-assign]
     net.call(net.nodes["n0"], lambda swim: swim.update_description(net.now, weight=2.0))
     net.run(30)
     assert "Gossip" not in heard

@@ -31,7 +31,6 @@ from dynamo.kernel.gossip.swim.member import (
 from dynamo.kernel.gossip.swim.settings import LAN
 from tests.support.examples import examples
 from tests.support.swim_machine import CLUSTER, Bed, events, record, told
-from tests.support.swim_node import count_pending_updates
 
 ALIVE, SUSPECT, DEAD, LEFT = Liveness
 
@@ -107,9 +106,9 @@ def test_only_live_members_are_added_by_gossip(liveness: Liveness) -> None:
 def test_a_second_accusation_by_the_same_member_changes_nothing() -> None:
     bed = Bed().know(record("b"))
     assert events(bed.hear(Update(record("b", 1, SUSPECT), "x"))) == [("suspected", "b")]
-    before = count_pending_updates(bed.swim)
+    before = bed.swim.pending_updates
     assert events(bed.hear(Update(record("b", 1, SUSPECT), "x"))) == []
-    assert count_pending_updates(bed.swim) == before
+    assert bed.swim.pending_updates == before
 
 
 def test_a_suspicion_of_an_old_incarnation_is_ignored() -> None:
@@ -159,7 +158,7 @@ def test_an_old_update_does_not_revive_a_dead_member() -> None:
     """The node answers it with the news that the member is dead."""
     bed = Bed().know(record("b", 1, DEAD), record("c"))
     bed.run(30)
-    assert count_pending_updates(bed.swim) == 0
+    assert bed.swim.pending_updates == 0
     effects = bed.hear(Update(record("b", 1))) + bed.run(0.01)
     assert bed.liveness("b") == "dead"
     assert record("b", 1, DEAD) in told(effects)
@@ -259,7 +258,7 @@ def test_members_that_are_gone_do_not_fill_the_memory() -> None:
         name = f"job-{i}"
         liveness = LEFT if i % 2 else DEAD
         bed.hear(Update(record(name)), Update(record(name, 2, liveness), "x"))
-        assert count_pending_updates(bed.swim) <= 4096
+        assert bed.swim.pending_updates <= 4096
     assert len(bed.swim.state().members) <= 2 * 1.25 * LAN.tombstone_max + 1
 
 
@@ -361,9 +360,9 @@ def test_no_updates_are_queued_without_peers() -> None:
     """Otherwise updates would pile up (serf#78, alertmanager#1409)."""
     bed = Bed().know(record("b"))
     bed.hear(Update(record("b", 1, LEFT)))
-    assert count_pending_updates(bed.swim) > 0
+    assert bed.swim.pending_updates > 0
     bed.run(5)
-    assert count_pending_updates(bed.swim) == 0
+    assert bed.swim.pending_updates == 0
 
 
 @pytest.mark.long
@@ -374,7 +373,7 @@ def test_a_flood_of_new_names_does_not_fill_the_memory() -> None:
         bed.hear(Update(record(f"flood-{i}")))
     assert len(bed.swim.members()) == MEMBERS_MAX + 1
     assert bed.swim.counters["members_full"] == 50
-    assert count_pending_updates(bed.swim) <= 4096
+    assert bed.swim.pending_updates <= 4096
     assert bed.swim.counters["rumours_dropped"] > 0
 
 

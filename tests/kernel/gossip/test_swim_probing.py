@@ -26,7 +26,7 @@ PLAIN = attrs.evolve(LAN, lifeguard=False)
 def bed_with(*members: MemberRecord, **more: Any) -> Bed:
     """Return a machine that knows these members and has no updates to send."""
     bed = Bed(attrs.evolve(LAN, **more)).know(*members)
-    bed.swim._disseminator.rumours.clear()
+    bed.swim.disseminator.rumours.clear()
     return bed
 
 
@@ -92,10 +92,10 @@ def test_a_failed_probe_of_a_suspect_confirms_the_suspicion() -> None:
     bed = bed_with(*members, confirmations=3)
     ping = bed.until_ping("b")
     bed.hear(Update(record("b", 1, SUSPECT), "x"))
-    before = bed.swim._liveness._suspicions["b"].ends_at
+    before = bed.swim.liveness.suspicions["b"].ends_at
     effects = bed.run(LAN.probe_deadline)
     assert ping.target == "b"
-    assert bed.swim._liveness._suspicions["b"].ends_at < before
+    assert bed.swim.liveness.suspicions["b"].ends_at < before
     accusers = {u.source for _, m in sent(effects) for u in m.updates if u.member.name == "b"}
     assert "me" in accusers
 
@@ -114,10 +114,10 @@ def test_confirmations_shorten_a_suspicion() -> None:
     """Without them it lasts the longest time, and with all of them the shortest."""
     for sources, share in ((["x"], 6.0), (["x", "h1", "h2", "h3"], 1.0)):
         bed = bed_with(record("b"), *HELPERS, record("x"))
-        low, _ = suspicion.timeout_bounds(LAN, bed.swim._table.running_count)
+        low, _ = suspicion.timeout_bounds(LAN, bed.swim.table.running_count)
         for source in sources:
             bed.hear(Update(record("b", 1, SUSPECT), source))
-        running = bed.swim._liveness._suspicions["b"]
+        running = bed.swim.liveness.suspicions["b"]
         assert running.ends_at - running.started_at == pytest.approx(share * low)
 
 
@@ -135,7 +135,7 @@ def test_a_member_that_answers_only_over_tcp_stays_alive() -> None:
     assert bed.liveness("b") == "alive"
     ping = bed.until_ping("b")
     ack(bed, record("b"), ping.number)
-    assert bed.swim._table.get("b").is_udp_blocked is False  # type: ignore[union-attr]
+    assert bed.swim.table.get("b").is_udp_blocked is False  # type: ignore[union-attr]
 
 
 def test_probes_over_tcp_can_be_switched_off() -> None:
@@ -239,7 +239,7 @@ def test_a_suspect_is_told_of_the_suspicion() -> None:
     ((address, ping),) = sent(effects, Ping)
     assert address == "b:7000"
     assert ping.updates == (Update(record("b", 1, SUSPECT), "c"),)
-    bed.swim._disseminator.rumours.clear()
+    bed.swim.disseminator.rumours.clear()
     me = bed.swim.me
     effects = bed.receive(Ping(origin(record("b")), 3, me.name, me.identity))
     assert told(effects) == [record("b", 1, SUSPECT)]
@@ -258,7 +258,7 @@ def test_a_few_members_probe_an_accused_member_immediately() -> None:
 def test_lifeguard_can_be_switched_off() -> None:
     """This is for comparisons. Plain SWIM has no nacks, no health score and no probes over TCP."""
     bed = Bed(PLAIN).know(record("b"), *HELPERS)
-    bed.swim._disseminator.rumours.clear()
+    bed.swim.disseminator.rumours.clear()
     ping = bed.until_ping("b")
     effects = bed.run(LAN.probe_deadline)
     assert sent(effects, PingRequest)
@@ -358,7 +358,7 @@ def test_a_failed_request_starts_a_probe_immediately() -> None:
 def test_a_dead_member_that_answers_a_request_is_told_so() -> None:
     """The node sends a ping that says the member is dead, so that it can refute."""
     bed = bed_with(record("b", 1, Liveness.DEAD), record("c"))
-    bed.swim._disseminator.rumours.clear()
+    bed.swim.disseminator.rumours.clear()
     effects = bed.swim.report_request(bed.now, "b", True)
     assert told(effects) == [record("b", 1, Liveness.DEAD)]
     assert bed.swim.report_request(bed.now, "b", True) == []

@@ -95,7 +95,7 @@ def can_meet(net: SwimNetwork) -> bool:
     """
     staying = [node for node in net.up if node.swim.me.liveness is Liveness.ALIVE]
     known = {
-        node.address: {SEED, *(member.address for member in node.swim._table.known_members())}
+        node.address: {SEED, *(member.address for member in node.swim.table.known_members())}
         for node in staying
     }
     found = {node.address for node in staying[:1]}

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+from random import Random
+
 from dynamo.kernel.gossip.swim.member import Liveness
 from dynamo.kernel.gossip.swim.member_table import MemberTable
-from tests.support.swim_machine import Bed, record
+from tests.support.swim_machine import record
 
 
 def test_each_member_is_probed_within_two_rounds() -> None:
     """Two probes of one of n members are at most 2n - 1 probes apart (SWIM §4.3)."""
-    bed = Bed()
-    table = MemberTable(bed.swim._local.rng)
+    table = MemberTable(Random(1))
     for i in range(10):
         table.put(record(f"m{i}"), 0.0)
     last = dict.fromkeys((f"m{i}" for i in range(10)), 0)
@@ -23,32 +24,31 @@ def test_each_member_is_probed_within_two_rounds() -> None:
 
 def test_new_member_gets_a_random_position_in_the_probe_order() -> None:
     """If it were always the last, all members would probe it at the same time."""
-    bed = Bed()
+    rng = Random(1)
     places = set()
     for _ in range(60):
-        table = MemberTable(bed.swim._local.rng)
+        table = MemberTable(rng)
         for i in range(5):
             table.put(record(f"m{i}"), 0.0)
-        places.add(table._probe_order.index("m4"))
+        places.add([_name(table) for _ in range(5)].index("m4"))
     assert places == {0, 1, 2, 3, 4}
 
 
 def test_dead_members_are_not_probed_in_turn() -> None:
     """Neither are members that left."""
-    bed = Bed()
-    table = MemberTable(bed.swim._local.rng)
+    table = MemberTable(Random(1))
     assert table.next_probe_target() is None
     table.put(record("d", 1, Liveness.DEAD), 0.0)
     table.put(record("l", 1, Liveness.LEFT), 0.0)
     assert table.next_probe_target() is None
     table.put(record("a"), 0.0)
-    assert {table.next_probe_target().member.name for _ in range(9)} == {"a"}  # type: ignore[union-attr]
+    targets = [table.next_probe_target() for _ in range(9)]  # A turn at a reshuffle may find none.
+    assert {entry.member.name for entry in targets if entry} == {"a"}
 
 
 def test_a_random_choice_has_different_members_that_match() -> None:
     """If too few match, all of them are returned."""
-    bed = Bed()
-    table = MemberTable(bed.swim._local.rng)
+    table = MemberTable(Random(1))
     for i in range(40):
         table.put(record(f"m{i}", 1, Liveness(i % 2)), 0.0)
     for count in (0, 3, 20, 30):
@@ -64,28 +64,28 @@ def test_a_random_choice_has_different_members_that_match() -> None:
 def test_joins_and_leaves_do_not_disturb_the_present_round() -> None:
     """No other member is skipped or probed twice."""
     for seed in range(30):
-        rng = Bed(seed=seed).swim._local.rng
-        table = MemberTable(rng)
+        table = MemberTable(Random(seed))
         for i in range(20):
             table.put(record(f"m{i}"), 0.0)
-        while table._next_index < len(table._probe_order):
+        for _ in range(20):
             table.next_probe_target()
         visited = [_name(table) for _ in range(10)]
         for i in range(10):
             table.put(record(f"new{i}"), 0.0)
         for name in visited[:5]:
             table.remove(name)
-        rest = [_name(table) for _ in range(len(table._probe_order) - table._next_index)]
-        assert not set(rest) & set(visited)
-        assert {f"m{i}" for i in range(20)} <= set(rest) | set(visited)
+        while not {f"m{i}" for i in range(20)} <= set(visited):
+            name = _name(table)
+            assert name not in visited
+            visited.append(name)
 
 
 def test_the_order_is_shuffled_after_each_round() -> None:
     """Otherwise two nodes that probe a member at the same time would continue in step."""
-    table = MemberTable(Bed().swim._local.rng)
+    table = MemberTable(Random(1))
     for i in range(12):
         table.put(record(f"m{i}"), 0.0)
-    while table._next_index < len(table._probe_order):
+    for _ in range(12):
         table.next_probe_target()
     rounds = [tuple(_name(table) for _ in range(12)) for _ in range(5)]
     assert len(set(rounds)) == 5

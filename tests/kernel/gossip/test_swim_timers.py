@@ -201,10 +201,11 @@ class TestTimers:
         timers.set(("a", ""), 5.0)
         timers.set(("a", ""), 3.0)
         timers.set_earlier(("a", ""), 4.0)
-        assert (timers.next_at, len(timers._deadlines)) == (3.0, 1)
+        assert timers.next_at == 3.0
         timers.set_earlier(("a", ""), 2.0)
         assert timers.pop_due(1.9) is None
         assert timers.pop_due(2.0) == ("a", "")
+        assert timers.pop_due(9.0) is None
         timers.set(("b", ""), 1.0)
         timers.cancel(("b", ""))
         assert (timers.next_at, timers.due_at(("b", ""))) == (NEVER, NEVER)

@@ -395,7 +395,7 @@ def test_a_second_change_waits_until_all_members_use_the_first() -> None:
     n1, n2, _ = cluster.form("n1", "n2", "n3")
     settle(cluster)
     used = n2.view.layouts.acked_version
-    upload = n2.view.layouts._in_flight.enter()
+    upload = n2.records.in_flight.enter()
     cluster.start("n4", "n1")
     cluster.until(lambda: n2.view.layout.stage == "coming", "n4 is coming")
     version = n1.view.layout.version
@@ -404,7 +404,7 @@ def test_a_second_change_waits_until_all_members_use_the_first() -> None:
     with pytest.raises(NotReady, match=f"^n2 must first use layout {version} of the ring"):
         ask(cluster, changes(n1).leave())
     assert (n1.view.layout.version, n2.view.layouts.acked_version) == (version, used)
-    n2.view.layouts._in_flight.leave(upload)
+    n2.records.in_flight.leave(upload)
     settle(cluster, "n1", "n2", "n3", "n4", "n5")
 
 

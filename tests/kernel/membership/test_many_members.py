@@ -128,13 +128,13 @@ def test_update_about_one_member_does_not_check_all_members() -> None:
     n1, *_ = cluster.form(*MANY)
     cluster.pass_time(20)
     looked: list[str] = []
-    awaits = PeerTable._holds_hints
+    awaits = PeerTable.holds_hints
 
     def noted(self: PeerTable, known: Any) -> bool:
         looked.append(known.member.name)
         return awaits(self, known)
 
-    with patch.object(PeerTable, "_holds_hints", noted):
+    with patch.object(PeerTable, "holds_hints", noted):
         n1.view.report_request("n2", False)
         assert looked == ["n2"]
         assert n1.view.is_suspected("n2")

@@ -217,7 +217,7 @@ def test_a_lease_is_exclusive_until_it_expires_or_a_later_generation_is_claimed(
     assert leases.grant("other", 1, "third", now=11)
     assert leases.grant("b", 2, "fourth", now=12)
     assert leases.grant("other", 1, "fifth", now=21)
-    assert len(leases._leases) == 2
+    assert leases.lease_count == 2
 
 
 @pytest.mark.parametrize(("bytes_max", "page_size"), [(0, 1), (7, 1), (8, 2), (100, 3)])

@@ -211,4 +211,4 @@ def test_expired_claims_are_forgotten() -> None:
     claims = BucketLeaseTable(2.0)
     for i in range(100):
         assert claims.grant(f"b{i}", 1, "r", i * 0.1)
-    assert len(claims._leases) <= 21
+    assert claims.lease_count <= 21

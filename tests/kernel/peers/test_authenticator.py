@@ -142,8 +142,8 @@ def test_an_echoed_proof_is_refused(certificate, side):
     members = [make_member(certificate, NEW)]
     members.insert(side, make_member(certificate, OLD))
     link = Link(*members)
-    link.ends[side]._exchange_proofs = lambda tls: tls.send(tls.recv(1 << 14))
-    link.ends[side]._is_proven = lambda: True
+    link.ends[side].exchange_proofs = lambda tls: tls.send(tls.recv(1 << 14))
+    link.ends[side].is_proven = lambda: True
     assert link.deliver() == NOTHING
 
 

@@ -69,5 +69,5 @@ def test_a_new_purge_round_ends_the_watches_of_the_previous_one():
     watches.watch("n1", 1, [(b"id", b"old")])
     watches.watch("n1", 2, [(b"id", b"new")])
     watches.record_write(b"id", b"unwatched")
-    assert len(watches._watches) == 1
+    assert not watches.is_untouched("n1", 1, (b"id", b"old"))
     assert watches.is_untouched("n1", 2, (b"id", b"new"))

@@ -64,4 +64,4 @@ def test_cancelled_timeouts_are_not_kept() -> None:
     lateness = TimeoutQueue(Clock(), 60.0)
     for _ in range(1000):
         lateness.start_timeout(lambda: None).cancel()
-    assert len(lateness._timeouts) == 1
+    assert lateness.queued_count == 1

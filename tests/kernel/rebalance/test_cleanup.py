@@ -467,7 +467,7 @@ def test_a_batch_covers_as_many_tree_leaves_as_it_needs() -> None:
                 cluster.wait(cluster.nodes[name].records.merge(bucket_id, b"k%d" % i, made))
         count(cluster)
         node = cluster.nodes[stray]
-        node.cleanup._leaves_per_step = at_first
+        node.cleanup.leaves_per_step = at_first
         dropped = [0]
         while cluster.run(node.cleanup.step()):
             dropped.append(node.cleanup.dropped)

@@ -181,7 +181,7 @@ def test_a_fallback_replica_is_freed_too_even_on_a_full_disk(node, owned_record)
     node.disk.hold("n3", KEY, FILE)
     if owned_record:
         node.disk.merge(KEY, owned_record)
-    node.disk.engine._free_space = lambda: -1
+    node.disk.engine.free_space = lambda: -1
     node.purge(KEY)
     assert node.disk.read(KEY) == (RIVAL if owned_record is RIVAL else EMPTY)
     assert node.replay.freed_count == 1 + (owned_record is FILE)
@@ -294,7 +294,7 @@ def test_an_inherited_journal_claims_only_what_it_has_and_frees_nothing(
         size = purge_journal.read_header(other_disk.engine.view()).size
         monkeypatch.setattr(purge_journal, "JOURNAL_BYTES_MAX", 3 * size)
     elif fault == "full":
-        node.disk.engine._free_space = lambda: -1
+        node.disk.engine.free_space = lambda: -1
     elif fault == "gap":
         pace.throttle.side_effect = lambda: now(purge.store_gap(records, PURGED + 1, None))
     standing = Mock(current=Standing(BIRTH, PURGED, PURGED))

@@ -117,7 +117,7 @@ def test_only_one_batch_of_reads_is_in_flight(node, monkeypatch):
 
 def test_a_file_that_the_witnesses_lack_is_set_aside_with_its_body_even_on_a_full_disk(node):
     node.disk.merge(KEY, FILE)
-    node.disk.engine._free_space = lambda: -1
+    node.disk.engine.free_space = lambda: -1
     assert node.review() == {SET_ASIDE: 1}
     ((_, file),) = set_aside.walk_files(node.disk.engine.view())
     assert (file.bucket_id, file.key, file.version.body) == (BUCKET_ID, KEY, b"body")
@@ -302,7 +302,7 @@ def test_a_gap_discards_all_proposals_even_on_a_full_disk(
     for key in (b"a", b"b", b"c"):
         job = partial(proposal_rows.put_proposal, old=None, new=Proposal(BUCKET_ID, key, 1, FILE))
         now(node.records.submit(job, frees_space=False))
-    node.disk.engine._free_space = lambda: -1
+    node.disk.engine.free_space = lambda: -1
     node.reviewer.gap_stamp = gap_stamp
     node.review()
     assert node.disk.rows(proposal_rows.PROPOSALS) == remaining_count

@@ -96,7 +96,7 @@ def test_a_missed_write_is_found_on_owners_that_are_recovering_other_partitions(
     partition = cluster.ring.partition(cluster.nodes["n1"].buckets.get("b").bucket_id, b"new")
     incomplete = {3: ((partition + 1) % cluster.ring.partitions,)}
     for name in ("n1", "n2"):
-        cluster.nodes[name].kernel.redundancy._list_incomplete = lambda: incomplete
+        cluster.nodes[name].kernel.redundancy.list_incomplete = lambda: incomplete
     assert survey(cluster).partitions[partition] == ("degraded", 1)
 
 

@@ -196,7 +196,7 @@ def test_a_write_in_progress_is_not_reported_as_a_difference() -> None:
     for _ in range(6):
         for node in cluster.nodes.values():
             cluster.run(node.repair.step())
-    assert sum(len(node.repair._pending_syncs) for node in cluster.nodes.values()) > 0
+    assert sum(node.repair.pending_sync_count for node in cluster.nodes.values()) > 0
     for node in cluster.nodes.values():
         assert not [p for p in list(node.repair.iter_reports()) if p["differing"]]
     record = cluster.nodes["n1"].owned("k")
@@ -484,5 +484,5 @@ def test_a_node_compares_only_with_peers_that_share_a_partition() -> None:
         groups = [ring.owners(partition, copies) for partition in range(ring.partitions)]
         return {name for group in groups if "n2" in group for name in group} - {"n2"}
 
-    assert set(repair._schedules) == sharers(3)
-    assert len(repair._schedules) < 11
+    assert set(repair.next_rounds) == sharers(3)
+    assert len(repair.next_rounds) < 11

@@ -121,7 +121,7 @@ def test_a_small_index_is_not_touched_again_and_again() -> None:
 
 def test_page_traffic_during_the_initial_load_is_not_counted() -> None:
     machine = Machine()
-    while not machine.task._is_loaded:
+    while not machine.task.is_loaded:
         machine.step()
         machine.moved += LOADED_AT_ONCE
     machine.engine.touched.clear()

@@ -213,11 +213,11 @@ def test_the_scrub_continues_after_a_restart_where_it_was(monkeypatch: pytest.Mo
     monkeypatch.setattr(scrub_module, "STEP_BYTES", 4096)
     cluster = filled(20)
     node = cluster.nodes["n1"]
-    while node.background.scrub._position.part < 1 or node.background.scrub._position.key < b"k010":
+    while node.background.scrub.position.part < 1 or node.background.scrub.position.key < b"k010":
         cluster.run(node.background.scrub.step())
         cluster.pass_time(0.2)
     again = cluster.restart("n1")
-    assert again.background.scrub._position.key >= b"k007"
+    assert again.background.scrub.position.key >= b"k007"
     again.damage("k001")
     again.damage("k018")
     cluster.scrub("n1")

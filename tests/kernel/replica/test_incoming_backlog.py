@@ -44,7 +44,7 @@ def cluster(monkeypatch):
 
 
 def report_hints(cluster, count_hints):
-    cluster.nodes["n3"].keeper.backlog._reports = SimpleNamespace(count_incoming_hints=count_hints)
+    cluster.nodes["n3"].keeper.backlog.reports = SimpleNamespace(count_incoming_hints=count_hints)
 
 
 def list_descents(cluster):

@@ -190,7 +190,7 @@ class Congress:
     def _end_first_phase(self, proposer: Proposer) -> None:
         if proposer.asking == "prepare":
             assert proposer.proposal is not None
-            promises = proposer.proposal._promises.values()
+            promises = proposer.proposal.promises.values()
             proposer.asking, value = "accept", proposer.proposal.choose()
             self.dropped += value not in [said.value for said in promises] and any(
                 said.value for said in promises

@@ -67,7 +67,7 @@ def test_the_data_of_other_programs_is_not_written_back(monkeypatch, paths, dirt
     fake_proc(monkeypatch, None if dirty_mib is None else meminfo)
     monkeypatch.setattr(bulk_sync, "has_reliable_syncfs", lambda directory: True)
     monkeypatch.setattr(bulk_sync, "syncfs", synced.append)
-    monkeypatch.setattr(bulk_sync, "_fsync", synced.append)
+    monkeypatch.setattr(bulk_sync, "sync_path", synced.append)
     mount_point = "/dev"  # Other programs may write below one, too.
     bulk_sync.BulkFileSyncer(mount_point).sync(["file"] * paths)
     assert len(synced) == calls

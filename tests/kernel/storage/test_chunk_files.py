@@ -185,10 +185,10 @@ def test_the_sample_finds_compressible_data_anywhere_in_a_chunk(seed: int) -> No
 
 def test_only_a_sample_of_random_data_is_compressed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chunk_files.zstd, "compress", Mock(wraps=chunk_files.zstd.compress))
-    monkeypatch.setattr(chunk_files, "_split_blocks", Mock())
+    monkeypatch.setattr(chunk_files, "_split_blocks", split_blocks := Mock())
     assert chunk_files.compress(digest_of(NOISE), NOISE) is None
     assert len(chunk_files.zstd.compress.call_args.args[0]) < SIZE // 10
-    chunk_files._split_blocks.assert_not_called()
+    split_blocks.assert_not_called()
 
 
 @pytest.mark.usefixtures("has_attributes")

@@ -198,5 +198,5 @@ def test_the_oldest_pin_is_found_without_passing_the_evicted_ones() -> None:
     for number in range(5):
         pins.pin_for_upload(bytes([number]), b"upload")
     assert [pins.is_pinned(bytes([number])) for number in range(5)] == [False] * 3 + [True] * 2
-    assert isinstance(pins._uploads, OrderedDict)
-    assert isinstance(pins._retained, OrderedDict)
+    assert isinstance(pins.uploads, OrderedDict)
+    assert isinstance(pins.retained, OrderedDict)

@@ -112,7 +112,7 @@ def test_has_is_true_only_once_a_chunk_would_survive_a_power_cut(
     Otherwise a record of another client with the same bytes could name it, and outlive it.
     """
     chunks, digest = FileChunks(tmp_path / "chunks", run_inline), digest_of(WHOLE)
-    sync, seen, broken = bulk_sync._fsync, list[tuple[bool, bool]](), True
+    sync, seen, broken = bulk_sync.sync_path, list[tuple[bool, bool]](), True
 
     def look(path: str) -> None:
         if not os.path.isdir(path):
@@ -122,7 +122,7 @@ def test_has_is_true_only_once_a_chunk_would_survive_a_power_cut(
             raise OSError(errno.EIO, "The disk is ill")
         sync(path)
 
-    monkeypatch.setattr(bulk_sync, "_fsync", look)
+    monkeypatch.setattr(bulk_sync, "sync_path", look)
     with pytest.raises(StorageFault):
         result(chunks.write(digest, WHOLE))
     assert not chunks.has(digest)
@@ -137,7 +137,7 @@ def test_a_start_syncs_the_chunks_that_a_killed_process_has_left(tmp_path, monke
     FileChunks(tmp_path, run_inline)
     path, synced = file_of(tmp_path, digest_of(WHOLE)), []
     path.write_bytes(WHOLE)
-    monkeypatch.setattr(bulk_sync, "_fsync", synced.append)
+    monkeypatch.setattr(bulk_sync, "sync_path", synced.append)
     assert FileChunks(tmp_path, run_inline).has(digest_of(WHOLE))
     assert synced == [str(path.parent)]
 

@@ -116,7 +116,7 @@ def test_a_batch_to_a_peer_that_needs_a_flush_delays_no_small_write(store, monke
         batches.append([op.key for op in ops])
         await Deferred()
 
-    monkeypatch.setattr(RemoteReplica, "_send_batch", send)
+    monkeypatch.setattr(RemoteReplica, "send_batch", send)
     clock = MemoryReactorClock()
     peer = dial("n2:1", 0, http=None, reactor=clock, signer=Signer(()), timeout=1.0)
     for key, each in ((b"large", store.large), (b"small", record("small"))):

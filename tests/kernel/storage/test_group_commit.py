@@ -138,7 +138,6 @@ def test_a_full_queue_rejects_immediately() -> None:
         bench.submit(number)
     assert [type(answer) for answer in bench.heard] == [Overloaded, Overloaded]
     assert bench.heard[0].queue == "commit queue"
-    assert len(bench.committer._queue) == 3
 
     bench.steps.step()
     bench.submit(6)

@@ -435,7 +435,7 @@ def test_the_trees_are_rebuilt_after_a_partial_flush_by_an_older_release() -> No
         pending = {key_index.index_row(e.bucket_id, e.key): e for e in logged}
         assert min(pending) < b"\0\0\4"
         for where in sorted(pending)[:6]:
-            key_index._write_row(txn, where, pending[where])
+            key_index.write_row(txn, where, pending[where])
 
     counted = half_flushed()
     assert counted.disk.engine.commit([flush_without_trees]) == [None]

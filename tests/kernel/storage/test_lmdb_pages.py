@@ -103,7 +103,7 @@ class Store:
 
     def find_long(self, key: bytes) -> tuple[int, int]:
         with self.env.begin() as txn:
-            return self.pages._find_overflow(self.tree(txn), key)
+            return self.pages.find_overflow(self.tree(txn), key)
 
     def close(self) -> None:
         self.pages.close()
@@ -324,9 +324,9 @@ def test_the_system_reads_all_pages_of_a_value_in_the_background(
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as pages:
         os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_RANDOM)
         for key in range(500, 600):
-            with engine._read_transaction() as (_, txn):
-                first, _ = engine._data.pages._find_overflow(
-                    engine._read_tree_header(txn, "bodies"), b"%04d" % key
+            with engine.read_transaction() as (data, txn):
+                first, _ = data.pages.find_overflow(
+                    engine.read_tree_header(txn, "bodies"), b"%04d" % key
                 )
             assert not is_in_memory(pages, first, count)
             if count > 1:

@@ -148,7 +148,7 @@ def test_full_disk_reports_its_usage(tmp_path: Path, monkeypatch: pytest.MonkeyP
     made = disk.LocalDisk(tmp_path, Clock())
     monkeypatch.setattr(disk, "disk_space", lambda _: DiskSpace(100, 1))
     with pytest.raises(StorageFull):
-        made._check_chunks()
+        made.check_chunks()
     assert made.health.space == DiskSpace(100, 1)
     made.engine.close()
 
@@ -164,14 +164,14 @@ def test_a_disk_with_space_is_not_called_full(
     made.health.record_fault("chunks", StorageFull())
     began = clock.seconds()
     clock.advance(5)
-    found = made._check_chunks()
-    made._check_passed(found, began)
+    found = made.check_chunks()
+    made.check_passed(found, began)
     assert made.health.is_full  # The file may have come while the disk was checked.
-    made._check_passed(found, clock.seconds())
+    made.check_passed(found, clock.seconds())
     assert not made.health.is_full
     free -= 1
     with pytest.raises(StorageFull):
-        made._check_chunks()
+        made.check_chunks()
     made.engine.close()
 
 

@@ -35,7 +35,7 @@ class TimedDisk:
     def read(self, seconds: float, pages: int = 1) -> None:
         """Read in the calling thread."""
         began = self.time
-        self._wait(seconds, pages)
+        self.wait(seconds, pages)
         self.preloader.record_read(began)
 
     def load(self, seconds: float, *, busy: float = 0.0) -> None:
@@ -46,11 +46,11 @@ class TimedDisk:
         def read() -> None:
             self.time += busy
             while missing:
-                self._wait(missing.pop(), 1)
+                self.wait(missing.pop(), 1)
 
         now(self.preloader.load(read))
 
-    def _wait(self, seconds: float, pages: int) -> None:
+    def wait(self, seconds: float, pages: int) -> None:
         self.time += seconds * pages
         self.pages += pages
 
@@ -107,7 +107,7 @@ def test_a_call_reads_once_and_can_show_that_the_disk_is_slow() -> None:
 
     def read() -> None:
         reads.append("row")
-        disk._wait(10 * SLOW_S, 1)
+        disk.wait(10 * SLOW_S, 1)
 
     for number in range(1, 20):
         now(disk.preloader.call(read))
@@ -162,7 +162,7 @@ def test_only_a_missing_page_beyond_those_of_the_body_shows_that_the_index_is_co
         disk.preloader.measure_index_read(lambda: None)
     for body_pages, is_cold in ((3, False), (2, True)):
         began = disk.time
-        disk._wait(2 * CACHE_HIT_MAX_S, 3)
+        disk.wait(2 * CACHE_HIT_MAX_S, 3)
         disk.preloader.record_read(began, body_pages)
         assert disk.preloader.is_index_cold is is_cold
 

@@ -46,7 +46,7 @@ class FullDisk(Disk):
         )
 
     def run(self, function, *arguments, **options):
-        self.engine._free_space = lambda: -1
+        self.engine.free_space = lambda: -1
         return now(function(self.records, *arguments, **options))
 
     @property

@@ -224,6 +224,6 @@ def test_rebuild_without_space_keeps_the_store_and_reports_space_needed(
 )
 def test_the_report_admits_each_loss_that_no_peer_repairs(finding, is_alone, copies, is_loss):
     given = RebuildInputs(damage="why", is_alone=is_alone, copies=copies, actor_epoch=1, facts={})
-    report = replacement._compose_report(RebuildOutcome(**finding), given, Path("old"), True)
+    report = replacement.compose_report(RebuildOutcome(**finding), given, Path("old"), True)
     assert report[1] == is_loss
     assert "No file is lost" not in report[0]

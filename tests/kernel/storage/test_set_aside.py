@@ -203,7 +203,7 @@ def put_coded_aside(disk: Disk, key: bytes, data: bytes) -> bytes:
     """Set an erasure-coded file aside, and return its content id."""
     version = replace(draft(data.decode(), b"", disk.chunk(data)), coded=True)
     file = set_aside.SetAsideFile(BUCKET_ID, key, version)
-    commit(disk, lambda txn, _: set_aside._add_file(txn, file))
+    commit(disk, lambda txn, _: set_aside.add_file(txn, file))
     return content_id(version.chunks)
 
 

@@ -54,4 +54,4 @@ def test_only_a_few_counts_are_kept(apart: float) -> None:
     rate = RateMeter(0.0, 0)
     for i in range(1000):
         rate.add_count(i * apart, i)
-    assert len(rate._samples) <= 2 * WINDOW_S / SAMPLE_INTERVAL_S + 3
+    assert rate.sample_count <= 2 * WINDOW_S / SAMPLE_INTERVAL_S + 3

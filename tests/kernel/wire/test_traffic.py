@@ -110,4 +110,4 @@ def test_failures_count_for_an_hour() -> None:
     for _ in range(24):
         told = node.read(5)
     assert told.failed_last_hour == 0
-    assert len(node.meter._failure_samples) <= 62
+    assert node.meter.failure_sample_count <= 62

@@ -46,7 +46,7 @@ def the_only_owner_reads_an_old_body_from_its_disk(s, a, b, c, d):
     s.put("k", "old" * 2000, w=3)
     s.down(a)
     s.put("k", "new", at=b, w=3)
-    s.drive(a)._latency.has_cold_cache = True
+    s.drive(a).latency.has_cold_cache = True
     s.up(a)
     s.down(b, c)
     expect(read_while_silent(s, a, d, 2.0), ["new"], REFUSED)

@@ -81,7 +81,7 @@ class Stage(Cluster):
         """Send a request without waiting. Return a list that will get the answer."""
         got: list = []
         place = (self.world.hosts[at].machine.ip, API_PORT)
-        self._client.send(place, request, timeout_s=patience_s, ending="close").addCallback(
+        self.http_client.send(place, request, timeout_s=patience_s, ending="close").addCallback(
             got.append
         )
         return got

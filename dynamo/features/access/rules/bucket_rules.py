@@ -87,7 +87,7 @@ def rules_from_properties(name: str, properties: BucketProperties) -> BucketRule
     if not properties.documents:
         return _default_rules(properties.owner)
     texts = [properties.document(part) for part in (ACL, POLICY, BLOCK, OWNERSHIP)]
-    return _parse_rules(name, properties.owner, *texts)
+    return parse_rules(name, properties.owner, *texts)
 
 
 @lru_cache(maxsize=10_000)
@@ -96,7 +96,7 @@ def _default_rules(owner: str) -> BucketRules:
 
 
 @ParseCache
-def _parse_rules(
+def parse_rules(
     name: str, owner: str, acl: str, policy: str, block: str, ownership: str
 ) -> BucketRules:
     try:

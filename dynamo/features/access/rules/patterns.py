@@ -30,7 +30,7 @@ def matches_pattern(pattern: str, text: str) -> bool:
             return pattern == text
         if not tail:
             return text.startswith(head)
-    return _compile_glob(_as_glob(pattern)).match(text) is not None
+    return compile_glob(_as_glob(pattern)).match(text) is not None
 
 
 def has_variables(text: str) -> bool:
@@ -102,7 +102,7 @@ def matches_with_variables(pattern: str, text: str, values: Values) -> bool:
     if shortest_match is None or len(shortest_match) > len(text):
         return False  # Avoid compiling a long pattern that cannot match.
     glob_pattern = _substitute(pattern, values, _as_glob, glob.escape)
-    return glob_pattern is not None and _compile_glob(glob_pattern).match(text) is not None
+    return glob_pattern is not None and compile_glob(glob_pattern).match(text) is not None
 
 
 def _substitute(
@@ -145,6 +145,6 @@ def _as_glob(pattern: str) -> str:
 
 
 @ParseCache
-def _compile_glob(pattern: str) -> re.Pattern[str]:
+def compile_glob(pattern: str) -> re.Pattern[str]:
     # `fnmatch` generates expressions that are safe from catastrophic backtracking.
     return re.compile(fnmatch.translate(pattern))

@@ -239,7 +239,7 @@ class RestoreRun:
             is_whole &= bool(target.restored_ms) or counts["differs"] == counts_before["differs"]
             is_copy = not self.access.is_saved_bucket(state.bucket, target)
             is_recorded = is_whole and (is_new or is_copy) and bool(target.document(VERSIONING))
-            self._finish_bucket(desired, target, is_recorded=is_recorded)
+            self.finish_bucket(desired, target, is_recorded=is_recorded)
 
     def _check_visibility(
         self,
@@ -284,7 +284,7 @@ class RestoreRun:
                 )
             warn(f"To make the saved versions in {path} current, {order}{advice}")
 
-    def _finish_bucket(
+    def finish_bucket(
         self, desired: SavedBucket, target: SavedBucket, *, is_recorded: bool
     ) -> None:
         """Activate a new bucket. With `is_recorded`, let the bucket remember the snapshot."""

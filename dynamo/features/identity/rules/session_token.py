@@ -81,8 +81,8 @@ def seal_token(
             if len(data) <= free_bytes and not has_displaced_claims:
                 break
         plaintext += data
-    cipher = _make_cipher(sealing_key, content.session.id)
-    return _encode_token(cipher.encrypt(_NONCE, plaintext, None))
+    cipher = make_cipher(sealing_key, content.session.id)
+    return encode_token(cipher.encrypt(_NONCE, plaintext, None))
 
 
 def open_token(
@@ -91,10 +91,10 @@ def open_token(
     """Return None unless the token was sealed with this key, for this session."""
     try:
         ciphertext = base64.urlsafe_b64decode(token + "==")
-        if _encode_token(ciphertext) != token:  # The decoder skips invalid characters.
+        if encode_token(ciphertext) != token:  # The decoder skips invalid characters.
             return None
         stream = zlib.decompressobj()
-        plaintext = _make_cipher(sealing_key, session_id).decrypt(_NONCE, ciphertext, None)
+        plaintext = make_cipher(sealing_key, session_id).decrypt(_NONCE, ciphertext, None)
         content = _decoder.decode(stream.decompress(plaintext))
         if stream.unused_data:
             return content, decode_facts(stream.unused_data)
@@ -112,10 +112,10 @@ def _correct_subject(content: TokenContent) -> TokenContent:
     return replace(content, session=replace(session, subject=match[1]))
 
 
-def _make_cipher(sealing_key: bytes, session_id: str) -> ChaCha20Poly1305:
+def make_cipher(sealing_key: bytes, session_id: str) -> ChaCha20Poly1305:
     context = f"session token\0{session_id}"
     return ChaCha20Poly1305(hmac.digest(sealing_key, context.encode(), "sha256"))
 
 
-def _encode_token(ciphertext: bytes) -> str:
+def encode_token(ciphertext: bytes) -> str:
     return base64.urlsafe_b64encode(ciphertext).decode().rstrip("=")

@@ -49,7 +49,7 @@ class BucketBallotRunner:
     clock: IReactorTime
     stamps: StampClock
     rng: Random
-    _claims: BucketLeaseTable = attrs.field(factory=lambda: BucketLeaseTable(CLAIM_S))
+    claims: BucketLeaseTable = attrs.field(factory=lambda: BucketLeaseTable(CLAIM_S))
     _last_ballots: dict[str, int] = attrs.field(factory=dict)
     """The last ballot issued for each bucket whose timestamps exceed the clock skew limit."""
 
@@ -124,7 +124,7 @@ class BucketBallotRunner:
     def grant(self, op: BucketClaim) -> BucketClaimReply:
         """Handle `BucketClaim`: grant or deny a lease."""
         bucket = self.register.table.get(op.name)
-        is_granted = bucket.generation < op.generation and self._claims.grant(
+        is_granted = bucket.generation < op.generation and self.claims.grant(
             op.name, op.generation, op.request, self.clock.seconds()
         )
         return BucketClaimReply(self.view.name, bucket, is_granted)

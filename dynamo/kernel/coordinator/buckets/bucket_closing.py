@@ -42,6 +42,11 @@ class BucketCloser:
         """By bucket name: the pending deletion's marker, and when it first blocked a local
         write."""
 
+    @property
+    def blocked_buckets(self) -> list[str]:
+        """The names of the buckets whose closing has refused a write."""
+        return list(self._blocked_since)
+
     async def delete_if_empty(
         self,
         name: str,
@@ -83,7 +88,7 @@ class BucketCloser:
             name, lambda _: {CLOSING: marker}, client_left=client_left
         )
         try:
-            await self._require_empty(name, refusal)
+            await self.require_empty(name, refusal)
             await self.buckets.change_documents(name, announce_deletion, client_left=client_left)
             return await self.buckets.delete(
                 name,
@@ -105,14 +110,14 @@ class BucketCloser:
         if earlier_stamp(self.buckets.table.get(name), attempt) is not None:
             return False  # The bucket may have been recreated and filled since.
         try:
-            await self._require_empty(name, refusal)
+            await self.require_empty(name, refusal)
         except NoSuchBucket:
             if attempt is None:
                 raise
             return False
         return True
 
-    async def _require_empty(self, name: str, refusal: Exception) -> None:
+    async def require_empty(self, name: str, refusal: Exception) -> None:
         async def reject_any_file(scan: MergedScan) -> None:
             records = DeadKeySkippingScan(scan, TOMBSTONES, is_bounded=True)
             while (entry := await records.next()) is not None:

@@ -32,7 +32,7 @@ class LivenessRules:
     _local: MachineState
     _table: MemberTable
     _disseminator: Disseminator
-    _suspicions: dict[str, Suspicion] = attrs.field(factory=dict)
+    suspicions: dict[str, Suspicion] = attrs.field(factory=dict)
     """Active suspicions by member name."""
     on_suspected: Callable[[MemberEntry], None] = lambda entry: None
     """Called when a member is suspected, so that the prober can confirm the suspicion."""
@@ -73,7 +73,7 @@ class LivenessRules:
             self._replace_record(entry, entry.member.with_liveness(Liveness.SUSPECT), me, cause)
         else:
             self._confirm_suspicion(entry, me)
-        suspicion = self._suspicions.get(name)
+        suspicion = self.suspicions.get(name)
         if refused and suspicion is not None:
             suspicion.mark_refused(self._local.settings.refused_share)
             self._set_timer(name, suspicion)
@@ -112,7 +112,7 @@ class LivenessRules:
         for the minimum timeout from that response.
         """
         entry = self._table.get(name)
-        suspicion = self._suspicions.get(name)
+        suspicion = self.suspicions.get(name)
         assert entry is not None, "a suspected member is in the table"
         assert suspicion is not None, "each suspicion timer has a suspicion"
         extended_deadline = min(
@@ -137,7 +137,7 @@ class LivenessRules:
 
     def postpone_suspicions(self, seconds: float) -> None:
         """Extend all suspicions by the duration of a local process pause."""
-        for suspicion in self._suspicions.values():
+        for suspicion in self.suspicions.values():
             suspicion.postpone(seconds)
 
     def reap(self) -> None:
@@ -192,7 +192,7 @@ class LivenessRules:
         """Replace a known member's record, update its suspicion, and broadcast the change."""
         old_record = entry.member
         self._local.timers.cancel((self._expire_suspicion, old_record.name))
-        self._suspicions.pop(old_record.name, None)
+        self.suspicions.pop(old_record.name, None)
         self._table.put(record, self._local.now)
         entry.accuser = "" if record.liveness is Liveness.ALIVE else source
         if record.liveness is Liveness.SUSPECT:
@@ -215,7 +215,7 @@ class LivenessRules:
         host_count = self._table.count_running_hosts(local.me.name)
         accuser = entry.accuser or local.me.name
         suspicion = start_suspicion(local.settings, local.now, host_count, accuser)
-        self._suspicions[entry.member.name] = suspicion
+        self.suspicions[entry.member.name] = suspicion
         self._set_timer(entry.member.name, suspicion)
 
     def _set_timer(self, name: str, suspicion: Suspicion) -> None:
@@ -224,7 +224,7 @@ class LivenessRules:
         )
 
     def _confirm_suspicion(self, entry: MemberEntry, source: str) -> None:
-        suspicion = self._suspicions.get(entry.member.name)
+        suspicion = self.suspicions.get(entry.member.name)
         if suspicion is not None and suspicion.confirm(source):
             self._set_timer(entry.member.name, suspicion)
             self._disseminator.broadcast(Update(entry.member, source))

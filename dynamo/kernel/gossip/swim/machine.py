@@ -91,19 +91,19 @@ class SwimMachine:
         validate_member(me)
         awareness = LocalHealthScore(settings.awareness_max if settings.lifeguard else 1)
         me = me.with_incarnation(me.incarnation, Liveness.ALIVE)
-        self._table = table = MemberTable(rng)
+        self.table = table = MemberTable(rng)
         self._local = local = MachineState(settings, me, cluster, rng, table, awareness, secret)
-        self._disseminator = Disseminator(local, table)
-        components = (local, table, self._disseminator)
-        self._refutation = Refutation(local, self._disseminator, reclaims_name or not me.layout)
-        self._liveness = LivenessRules(*components)
-        self._prober = Prober(*components, self._liveness)
+        self.disseminator = Disseminator(local, table)
+        components = (local, table, self.disseminator)
+        self._refutation = Refutation(local, self.disseminator, reclaims_name or not me.layout)
+        self.liveness = LivenessRules(*components)
+        self.prober = Prober(*components, self.liveness)
         self._relays = ProbeRelay(*components)
-        self._reminders = ReminderSender(*components, self._liveness)
+        self._reminders = ReminderSender(*components, self.liveness)
         self.lineages = LineageAllowlist(local)
-        rules = (self._liveness, self._refutation)
+        rules = (self.liveness, self._refutation)
         self._verifier = MemberVerifier(*components, *rules, self.lineages)
-        self._joiner = Joiner(*components, *rules, self._prober, self._verifier, self.lineages)
+        self._joiner = Joiner(*components, *rules, self.prober, self._verifier, self.lineages)
         self.remembered = RememberedMembers(me.name, remembered)
         local.addresses.update(dict.fromkeys(addresses))
         if me.lineage:
@@ -112,6 +112,16 @@ class SwimMachine:
         self._started = False
 
     # State that callers may read.
+
+    @property
+    def settings(self) -> GossipSettings:
+        """The timing and limits of this machine."""
+        return self._local.settings
+
+    @property
+    def pending_updates(self) -> int:
+        """The number of updates that still have to be gossiped."""
+        return len(self.disseminator.rumours)
 
     @property
     def me(self) -> MemberRecord:
@@ -140,23 +150,23 @@ class SwimMachine:
     @property
     def counters(self) -> dict[str, int]:
         """Event counters for metrics."""
-        return {**self._local.counts, "rumours_dropped": self._disseminator.rumours.dropped}
+        return {**self._local.counts, "rumours_dropped": self.disseminator.rumours.dropped}
 
     def member(self, name: str) -> MemberRecord | None:
         """Return the record of a member, which may be this node, or None if the name is unknown."""
         if name == self._local.me.name:
             return self._local.me
-        entry = self._table.get(name)
+        entry = self.table.get(name)
         return None if entry is None else entry.member
 
     def members(self) -> tuple[MemberRecord, ...]:
         """Return all known records, this node's first. Members that left are included."""
-        return (self._local.me, *(entry.member for entry in self._table))
+        return (self._local.me, *(entry.member for entry in self.table))
 
     def udp_blocked_members(self) -> frozenset[str]:
         """Return the names of running members that answer over TCP but not over UDP."""
         return frozenset(
-            e.member.name for e in self._table if e.is_udp_blocked and e.member.is_running
+            e.member.name for e in self.table if e.is_udp_blocked and e.member.is_running
         )
 
     def state(self, address: str | None = None) -> State:
@@ -180,7 +190,7 @@ class SwimMachine:
         assert not self._started, "join must be called only once"
         self._local.now = now
         self._started = True
-        self._prober.start()
+        self.prober.start()
         self._local.schedule((self._reap,), self._local.settings.tombstone_seconds / 8)
         self._joiner.start(seeds, self.remembered, is_complete)
         return self._leave_call()
@@ -240,7 +250,7 @@ class SwimMachine:
     def stream_probe_ended(self, now: float, number: int, outcome: ProbeOutcome) -> list[Effect]:
         """Handle the outcome of the `ProbeByStream` with this number."""
         if self._enter_call(now):
-            self._prober.handle_tcp_outcome(number, outcome)
+            self.prober.handle_tcp_outcome(number, outcome)
             self._verifier.handle_tcp_outcome(number, outcome)
         return self._leave_call()
 
@@ -249,12 +259,12 @@ class SwimMachine:
 
         Success counts as an ack. A failure may have other causes, so it only triggers a probe.
         """
-        entry = self._table.get(name)
+        entry = self.table.get(name)
         if self._enter_call(now) and entry is not None and not self._local.is_stopping:
             if ok:
-                self._prober.record_probe_response(entry)
+                self.prober.record_probe_response(entry)
             elif entry.member.is_running:
-                self._prober.probe_soon(entry)
+                self.prober.probe_soon(entry)
         return self._leave_call()
 
     def remind(
@@ -298,15 +308,15 @@ class SwimMachine:
             return self._leave_call()
         local = self._local
         local.raise_incarnation(local.me.incarnation + 1, Liveness.LEFT)
-        local.timers.cancel((self._prober.probe_next,))
+        local.timers.cancel((self.prober.probe_next,))
         self._joiner.stop()
-        self._disseminator.broadcast_self()
+        self.disseminator.broadcast_self()
         # Notify some members directly, without waiting for a gossip round.
-        for entry in self._table.sample(
-            self._disseminator.retransmit_limit, lambda e: e.member.is_running
+        for entry in self.table.sample(
+            self.disseminator.retransmit_limit, lambda e: e.member.is_running
         ):
-            self._disseminator.send_record(entry.member.address, local.me)
-        linger_s = local.settings.leave_linger if self._table.running_count > 1 else 0
+            self.disseminator.send_record(entry.member.address, local.me)
+        linger_s = local.settings.leave_linger if self.table.running_count > 1 else 0
         local.timers.set((local.stop, GossipStopped("left")), now + linger_s)
         return self._leave_call()
 
@@ -325,7 +335,7 @@ class SwimMachine:
         local.now = max(now, local.now)
         if local.settings.lifeguard and lateness_s > local.settings.stall_min:
             local.timers.postpone_all(lateness_s)
-            self._liveness.postpone_suspicions(lateness_s)
+            self.liveness.postpone_suspicions(lateness_s)
             local.increment_counter("stalls")
             if lateness_s > local.settings.probe_timeout:
                 local.awareness.change_by(1)
@@ -340,7 +350,7 @@ class SwimMachine:
 
     def _dispatch_message(self, sender: str, message: Message) -> None:
         origin = message.origin
-        entry = self._table.get(origin.name)
+        entry = self.table.get(origin.name)
         is_same_identity = entry is not None and entry.member.identity == origin.identity
         sender_entry = entry if is_same_identity else None
         match message:
@@ -362,7 +372,7 @@ class SwimMachine:
                     or is_known_address
                     or self._bytes_queued_for(sender) + encoded_size(ack) <= encoded_size(message)
                 ):
-                    self._disseminator.send(sender, ack, sender_entry)
+                    self.disseminator.send(sender, ack, sender_entry)
             case PingRequest():
                 if self._local.secret or sender_entry is not None:
                     self._relays.handle_request(sender, message)
@@ -370,12 +380,12 @@ class SwimMachine:
                 number = message.number
                 if not (
                     self._reminders.handle_ack(origin, number)
-                    or self._prober.handle_ack(origin, number)
+                    or self.prober.handle_ack(origin, number)
                     or self._verifier.handle_ack(origin, number)
                 ):
                     self._relays.handle_ack(origin, number)
             case Nack():
-                self._prober.handle_nack(origin, message.number)
+                self.prober.handle_nack(origin, message.number)
             case GossipMessage():
                 pass
             case _:
@@ -418,12 +428,12 @@ class SwimMachine:
         then goes only to the member's known address, and other senders are contacted over TCP.
         """
         if self._local.secret:
-            self._disseminator.send_record(sender, member)
+            self.disseminator.send_record(sender, member)
         elif origin.identity == member.identity:
-            self._disseminator.send_record(member.address, member)
+            self.disseminator.send_record(member.address, member)
         else:
             self._joiner.sync_with_sender(origin, sender)
 
     def _reap(self) -> None:
         self._local.schedule((self._reap,), self._local.settings.tombstone_seconds / 8)
-        self._liveness.reap()
+        self.liveness.reap()

@@ -160,7 +160,7 @@ class Prober:
             local.timers.set((self._probe_indirectly, number), load_deadline)
             local.timers.set((self._fail_probe, number), load_deadline + timeout)
             return
-        relays = self._choose_relays(member.name)
+        relays = self.choose_relays(member.name)
         probe.relays = frozenset(entry.member.name for entry in relays)
         probe.silent_relays = set(probe.relays)
         request = PingRequest(
@@ -176,7 +176,7 @@ class Prober:
         if settings.stream_probe and settings.lifeguard:
             local.effects.append(ProbeByStream(member, number))
 
-    def _choose_relays(self, target: str) -> list[MemberEntry]:
+    def choose_relays(self, target: str) -> list[MemberEntry]:
         """Choose relays on hosts other than this one and the target's, or else on this host."""
         me = self._local.me.name
         count = self._local.settings.indirect_probes

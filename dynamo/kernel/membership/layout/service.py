@@ -199,7 +199,7 @@ class LayoutService:
         `min_layout` is the latest version that all live members have acknowledged. Requests routed
         by an older layout are rejected, because they could miss some owners.
         """
-        self._apply(layout_store.layout)
+        self.apply(layout_store.layout)
         self._own_decision = layout_decided_by_one_vote(
             me.name, layout_store.layout, layout_store.last_vote
         )
@@ -348,7 +348,7 @@ class LayoutService:
             raise NotReady(f"{me} cannot store a layout of the ring: {error}") from error
         if is_stored and not self._stopped:
             self._is_replacement = me in layout.removed and (lost_votes or self._is_replacement)
-            self._apply(layout)
+            self.apply(layout)
             self.advance_progress()
             is_out = self._layout_store.has_left
             has_handed_over = is_out and self._host.departure.confirm_handover(old_layout)
@@ -468,7 +468,7 @@ class LayoutService:
 
     # Proposals that this node makes by itself.
 
-    def _apply(self, layout: Layout) -> None:
+    def apply(self, layout: Layout) -> None:
         self.layout = layout
         self.failure_reason = ""
         self.was_evicted |= layout.is_evicted(self.me.name)

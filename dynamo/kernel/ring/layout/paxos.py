@@ -106,7 +106,7 @@ class LayoutProposal:
     chosen: Layout | None = None
     """The value that the acceptors are asked to accept. None until enough of them have promised."""
 
-    _promises: dict[str, AcceptorState] = attrs.field(factory=dict)
+    promises: dict[str, AcceptorState] = attrs.field(factory=dict)
     _accepts: set[str] = attrs.field(factory=set)
     _forgetful: set[str] = attrs.field(factory=set)
 
@@ -116,7 +116,7 @@ class LayoutProposal:
         `forgot` is True if the acceptor may have lost earlier promises.
         """
         if name in self.acceptor_names and self.chosen is None:
-            self._promises.setdefault(name, promise)
+            self.promises.setdefault(name, promise)
             self._forgetful |= {name} if forgot else set()
 
     def add_accept(self, name: str, *, forgot: bool = False) -> None:
@@ -128,7 +128,7 @@ class LayoutProposal:
     @property
     def has_promise_quorum(self) -> bool:
         """True once enough acceptors have promised."""
-        return self._is_quorum(self._promises.keys())
+        return self._is_quorum(self.promises.keys())
 
     @property
     def can_use_own_value(self) -> bool:
@@ -159,7 +159,7 @@ class LayoutProposal:
     def value_to_accept(self) -> Layout:
         """The value for the accept phase: the highest-ballot accepted value if it may have been
         decided, otherwise the proposer's own."""
-        latest_promise = max(self._promises.values(), key=lambda promise: promise.accepted)
+        latest_promise = max(self.promises.values(), key=lambda promise: promise.accepted)
         return (
             latest_promise.value
             if latest_promise.value and self._may_be_decided(latest_promise.value)
@@ -172,7 +172,7 @@ class LayoutProposal:
         An acceptor that has promised this ballot never accepts a lower one. So it has not accepted
         the value, unless it says so or may have forgotten it.
         """
-        dissenters = {name for name, promise in self._promises.items() if promise.value != value}
+        dissenters = {name for name, promise in self.promises.items() if promise.value != value}
         may_have_accepted = self.acceptor_names - (dissenters - self._forgetful)
         # A single vote may decide in a ring of two, or at bootstrap (see `acceptors`).
         one_vote_decides = len(self.acceptor_names) <= 2 or self.version == 1

@@ -51,7 +51,7 @@ class BulkFileSyncer:
             return
         for path in paths:
             with suppress(FileNotFoundError):
-                measure(partial(_fsync, path))
+                measure(partial(sync_path, path))
 
 
 def has_reliable_syncfs(directory: str) -> bool:
@@ -80,7 +80,7 @@ def syncfs(fd: int) -> None:
     os.utime(fd)  # Fails if an error made the file system read-only, which `syncfs` ignores.
 
 
-def _fsync(path: str) -> None:
+def sync_path(path: str) -> None:
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(fd)

@@ -165,8 +165,8 @@ class LocalDisk:
         started_at = self._seconds()
         # Only the store check runs on the commit thread, so the rest cannot delay commits.
         check = self._writer.run(self._check_store)
-        check.addBoth(lambda fault: self._chunk_threads.run(partial(self._check_chunks, fault)))
-        return check.addCallbacks(self._check_passed, self._check_failed, (started_at,))
+        check.addBoth(lambda fault: self._chunk_threads.run(partial(self.check_chunks, fault)))
+        return check.addCallbacks(self.check_passed, self._check_failed, (started_at,))
 
     def _read_io_waits(self) -> IoWaits:
         return {**self._writer.read_io_waits(), **self._chunk_threads.read_io_waits()}
@@ -210,7 +210,7 @@ class LocalDisk:
                 self.chunks.folders.check()
                 write_label(Path(self._data_dir), *self._current_label())
 
-    def _check_chunks(self, store_fault: Failure | None = None) -> tuple[DiskSpace, int]:
+    def check_chunks(self, store_fault: Failure | None = None) -> tuple[DiskSpace, int]:
         if self.chunks.folders.restore_count > self._restore_count:
             self._restore_count = self.chunks.folders.restore_count
             self.chunks.needs_audit = True
@@ -231,7 +231,7 @@ class LocalDisk:
             raise StorageFull
         return space, self.chunks.folders.restore_count
 
-    def _check_passed(self, check_result: tuple[DiskSpace, int], started_at: float) -> None:
+    def check_passed(self, check_result: tuple[DiskSpace, int], started_at: float) -> None:
         self.health.limit_reason = ""
         self.health.clear_faults_before("store", started_at)
         self.health.record_passed_check(*check_result, started_at)

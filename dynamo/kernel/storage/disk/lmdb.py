@@ -187,23 +187,23 @@ class LmdbEngine:
             raise self._translate_read_error(error) from error
 
     def load(self, table: str, key: bytes) -> None:
-        with self._read_transaction() as (data, txn):
+        with self.read_transaction() as (data, txn):
             if (value := txn.get(key, db=data.dbs[table])) and self._has_native_pages:
                 data.loaded_values.add(key, value)
 
     def touch_index(self, table: str, start: bytes, count: int) -> TouchedPages:
-        with self._read_transaction() as (data, txn):
-            return data.pages.touch_leaves(self._read_tree_header(txn, table), start, count)
+        with self.read_transaction() as (data, txn):
+            return data.pages.touch_leaves(self.read_tree_header(txn, table), start, count)
 
     def prefetch_value(self, table: str, key: bytes) -> int:
-        with self._read_transaction() as (data, txn):
-            return data.pages.prefetch_value(self._read_tree_header(txn, table), key)
+        with self.read_transaction() as (data, txn):
+            return data.pages.prefetch_value(self.read_tree_header(txn, table), key)
 
     def poll_prefetch(self, token: int) -> bool:
         return self._data.pages.touch(token)
 
     def evict_value(self, table: str, key: bytes) -> None:
-        with self._read_transaction() as (data, txn):
+        with self.read_transaction() as (data, txn):
             if (value := txn.get(key, db=data.dbs[table])) and self._has_native_pages:
                 evict_value(value)
 
@@ -211,11 +211,11 @@ class LmdbEngine:
         return self._data.loaded_values.has(key, size)
 
     def count(self, table: str) -> int:
-        with self._read_transaction() as (data, txn):
+        with self.read_transaction() as (data, txn):
             return int(txn.stat(data.dbs[table])["entries"])
 
     def count_pages(self, table: str) -> int:
-        with self._read_transaction() as (data, txn):
+        with self.read_transaction() as (data, txn):
             return int(txn.stat(data.dbs[table])["leaf_pages"])
 
     def measure_pages(self, table: str, start: bytes, count: int) -> LeafPageRun:
@@ -226,7 +226,7 @@ class LmdbEngine:
         usable_bytes = self._page_bytes - PAGE_HEADER_BYTES
         # A longer row has only its key and a page number in the pages of its table.
         row_bytes_max = usable_bytes // 2 - 4
-        with self._read_transaction() as (data, txn):
+        with self.read_transaction() as (data, txn):
             cursor = txn.cursor(data.dbs[table])
             if not (self._has_native_pages and cursor.set_range(start)):
                 return LeafPageRun(b"", 1.0)
@@ -255,7 +255,7 @@ class LmdbEngine:
 
     def measure_usage(self) -> StoreUsage:
         try:
-            with self._read_transaction() as (data, txn):
+            with self.read_transaction() as (data, txn):
                 used_bytes = measure_used_bytes(data, txn)
                 packed_bytes = self._estimator.estimate(data, txn)
             free_bytes = self.measure_free_bytes()
@@ -277,7 +277,7 @@ class LmdbEngine:
         self, changes: ChangedKeys, size: int, *, uses_spare: bool, is_optional: bool
     ) -> LmdbCopy:
         self._check_replaceable()
-        with self._read_transaction() as (_, txn):
+        with self.read_transaction() as (_, txn):
             catalog = {bytes(name): bytes(tree) for name, tree in txn.cursor()}
         if not self.spare_file:
             self._home_stat = self._data.pages.stat()
@@ -386,7 +386,7 @@ class LmdbEngine:
         self._needs_reopen = False
 
     @contextmanager
-    def _read_transaction(self) -> Iterator[tuple[OpenFile, Any]]:
+    def read_transaction(self) -> Iterator[tuple[OpenFile, Any]]:
         """Open a zero-copy read transaction, and translate its errors."""
         data = self._data
         try:
@@ -395,7 +395,7 @@ class LmdbEngine:
         except lmdb.Error as error:
             raise self._translate_read_error(error) from error
 
-    def _read_tree_header(self, txn: Any, table: str) -> bytes:
+    def read_tree_header(self, txn: Any, table: str) -> bytes:
         """Return a table's B-tree header for `LmdbPageAccessor`, or b"" if it is empty or
         unsupported."""
         tree = bytes(txn.get(table.encode(), b""))

@@ -152,7 +152,7 @@ class LmdbPageAccessor:
         """Prefetch a value's overflow pages. Return the last page number, or 0 if unneeded."""
         try:
             page_number, size = (
-                self._find_overflow(tree, key) if tree and self._can_touch else (0, 0)
+                self.find_overflow(tree, key) if tree and self._can_touch else (0, 0)
             )
         except _IGNORED_ERRORS:
             return 0
@@ -206,7 +206,7 @@ class LmdbPageAccessor:
             self._map = file_map
         return file_map
 
-    def _find_overflow(self, tree: bytes, key: bytes) -> tuple[int, int]:
+    def find_overflow(self, tree: bytes, key: bytes) -> tuple[int, int]:
         """Return the first overflow page and the size of a value, or (0, 0) if it has none."""
         _, _, depth, _, _, _, _, page_number = TREE_HEADER.unpack(tree)
         node = end = 0

@@ -81,7 +81,7 @@ class ChunkPinTracker:
     _reader_counts: Counter[bytes] = attrs.field(factory=Counter)
     """Number of readers of each chunk."""
 
-    _uploads: dict[bytes, dict[bytes, float]] = attrs.field(factory=OrderedDict)
+    uploads: dict[bytes, dict[bytes, float]] = attrs.field(factory=OrderedDict)
     """The uploads that pin each chunk, oldest first, each with its deadline in `_checks`. A plain
     dict would search for its oldest entry among all that were removed."""
 
@@ -91,24 +91,24 @@ class ChunkPinTracker:
     _has_resumed_transfer: bool = False
 
     upload_pins: int = 0
-    """The total number of pins in `_uploads`."""
+    """The total number of pins in `uploads`."""
 
     _idle_checks: dict[bytes, int] = attrs.field(factory=dict)
     """The calls of `expire` since each upload was last active."""
 
     _short_timeout_uploads: set[bytes] = attrs.field(factory=set)
 
-    _retained: dict[bytes, None] = attrs.field(factory=OrderedDict)
+    retained: dict[bytes, None] = attrs.field(factory=OrderedDict)
     """Chunks that no record refers to, the oldest first."""
 
     def __len__(self) -> int:
         """Return the number of chunks that are kept although no record refers to them."""
-        return len(self._retained)
+        return len(self.retained)
 
     @property
     def may_expire(self) -> bool:
         """True if there are pins that `expire` could release."""
-        return bool(self.has_readers or self._retained or self._uploads or self.evicted)
+        return bool(self.has_readers or self.retained or self.uploads or self.evicted)
 
     @property
     def has_readers(self) -> bool:
@@ -117,7 +117,7 @@ class ChunkPinTracker:
     @property
     def is_retaining_for_uploads(self) -> bool:
         """Return True if a chunk is kept for an upload."""
-        return any(digest in self._uploads for digest in self._retained)
+        return any(digest in self.uploads for digest in self.retained)
 
     def has_long_transfer(self) -> bool:
         """Return True if very many replicated chunks wait for their record."""
@@ -131,18 +131,18 @@ class ChunkPinTracker:
 
     def count_upload_chunks(self) -> int:
         """Return the number of chunks that clients' unfinished uploads have pinned."""
-        return sum(any(map(is_client_upload, uploads)) for uploads in self._uploads.values())
+        return sum(any(map(is_client_upload, uploads)) for uploads in self.uploads.values())
 
     def is_pinned(self, digest: bytes) -> bool:
         """Return True if the chunk must not be freed."""
-        return self.has_reader(digest) or digest in self._uploads
+        return self.has_reader(digest) or digest in self.uploads
 
     def has_reader(self, digest: bytes) -> bool:
         return digest in self._reader_counts or self.versions.is_pinned(digest)
 
     def has_replication_pin(self, digest: bytes) -> bool:
         """Return True if a chunk was replicated here and its record has not arrived yet."""
-        return b"" in self._uploads.get(digest, ())
+        return b"" in self.uploads.get(digest, ())
 
     def handle_disk_full(self) -> list[bytes]:
         """Release pins on a full disk. Return the chunks to free, or for `retain_pinned` if used.
@@ -150,22 +150,22 @@ class ChunkPinTracker:
         Downloads lose their pins immediately. Those of unfinished replication expire, since the
         sources still have the chunks. Those of uploads expire unless renewed.
         """
-        replicated_chunks = list(filter(self.has_replication_pin, self._uploads))
+        replicated_chunks = list(filter(self.has_replication_pin, self.uploads))
         for digest in replicated_chunks:
-            uploads = self._uploads[digest]
+            uploads = self.uploads[digest]
             uploads[b""] = min(uploads[b""], self._checks + IDLE_CHECKS_MAX)
         if self._has_resumed_transfer:
             self._has_resumed_transfer = False
             self.evicted.pop(b"", None)
         self.shorten_timeouts()
         return replicated_chunks + self._free_early(
-            [digest for digest in self._retained if digest not in self._uploads]
+            [digest for digest in self.retained if digest not in self.uploads]
         )
 
     def shorten_timeouts(self) -> None:
         """Shorten the timeout of the current client uploads, which are renewed while they run."""
         self._short_timeout_uploads = set(
-            filter(is_client_upload, set().union(*self._uploads.values()))
+            filter(is_client_upload, set().union(*self.uploads.values()))
         )
 
     def renew_reader(
@@ -190,11 +190,11 @@ class ChunkPinTracker:
     def renew_version_reader(self, reader_id: str, lease: LeasedRange | None) -> list[bytes]:
         """Like `renew_reader`, for a reader that leases a version. None ends the lease."""
         has_changed = self.versions.renew(reader_id, lease)
-        return self._release_unpinned(list(self._retained)) if has_changed else []
+        return self._release_unpinned(list(self.retained)) if has_changed else []
 
     def pin_leased_chunks(self, dropped: DroppedChunkList) -> list[bytes]:
         """Pin the chunks that readers of a dropped list still need. Return the chunks to free."""
-        return self._release_unpinned(list(self._retained)) if self.versions.keep(dropped) else []
+        return self._release_unpinned(list(self.retained)) if self.versions.keep(dropped) else []
 
     def expire(self, now: float) -> list[bytes]:
         """Release the pins of expired readers and inactive uploads. Return the chunks to free."""
@@ -208,7 +208,7 @@ class ChunkPinTracker:
             if lease.expires_at <= now:
                 freeable += self.renew_version_reader(reader_id, None)
         self._checks += 1
-        names = set(self.evicted).union(*self._uploads.values())
+        names = set(self.evicted).union(*self.uploads.values())
         self._idle_checks = {name: self._idle_checks.get(name, 0) + 1 for name in names}
         idle_uploads = {name for name in names if self._idle_checks[name] > IDLE_CHECKS_MAX}
         ended_uploads = {
@@ -222,11 +222,11 @@ class ChunkPinTracker:
             if name not in ended_uploads and deadline >= self._checks
         }
         is_full_scan = ended_uploads or self._checks % ABANDONED_CHECKS == 0
-        for digest in list(self._uploads if is_full_scan else self._retained):
-            expired_uploads = idle_uploads if digest in self._retained else ended_uploads
-            for name, deadline in list(self._uploads.get(digest, {}).items()):
+        for digest in list(self.uploads if is_full_scan else self.retained):
+            expired_uploads = idle_uploads if digest in self.retained else ended_uploads
+            for name, deadline in list(self.uploads.get(digest, {}).items()):
                 if name in expired_uploads or deadline < self._checks:
-                    self._retained[digest] = None
+                    self.retained[digest] = None
                     freeable += self.unpin_aborted_upload([digest], name)
         return freeable
 
@@ -240,7 +240,7 @@ class ChunkPinTracker:
         An empty name means replication: any record with the chunk releases the pin, or it expires.
         """
         self.renew_upload(upload)
-        uploads = self._uploads.setdefault(digest, {})
+        uploads = self.uploads.setdefault(digest, {})
         self.upload_pins += upload not in uploads
         self._replication_pins += not upload and upload not in uploads
         uploads[upload] = inf if upload else self._checks + REPLICATION_PIN_CHECKS
@@ -248,8 +248,8 @@ class ChunkPinTracker:
             watcher(upload)
         if self.upload_pins <= self.uploads_max:
             return []
-        oldest_chunk = next(iter(self._uploads))
-        name, deadline = next(iter(self._uploads[oldest_chunk].items()))
+        oldest_chunk = next(iter(self.uploads))
+        name, deadline = next(iter(self.uploads[oldest_chunk].items()))
         self.evicted[name] = deadline
         return self.unpin_aborted_upload([oldest_chunk], name)
 
@@ -263,9 +263,9 @@ class ChunkPinTracker:
     def unpin_stored_version(self, write_id: bytes, digests: Iterable[bytes]) -> list[bytes]:
         """Release the upload and replication pins of a stored version. Return the chunks to
         free."""
-        chunks = [digest for digest in digests if digest in self._uploads]
+        chunks = [digest for digest in digests if digest in self.uploads]
         for digest in chunks:
-            for upload in list(self._uploads.get(digest, ())):
+            for upload in list(self.uploads.get(digest, ())):
                 if not upload or upload.startswith(write_id):
                     self._unpin_upload(digest, upload)
         return self._release_unpinned(chunks)
@@ -276,37 +276,37 @@ class ChunkPinTracker:
         freeable = []
         for digest in digests:
             if self.is_pinned(digest):
-                self._retained[digest] = None
+                self.retained[digest] = None
             else:
                 freeable.append(digest)
         return freeable + self._free_early(
-            list(islice(self._retained, max(len(self._retained) - self.retained_max, 0)))
+            list(islice(self.retained, max(len(self.retained) - self.retained_max, 0)))
         )
 
     def _free_early(self, digests: list[bytes]) -> list[bytes]:
         for digest in digests:
-            del self._retained[digest]
+            del self.retained[digest]
             self._reader_counts.pop(digest, None)
             self.versions.unpin(digest)
             self._replication_pins -= self.has_replication_pin(digest)
-            self.upload_pins -= len(self._uploads.pop(digest, ()))
+            self.upload_pins -= len(self.uploads.pop(digest, ()))
         self.freed_early += len(digests)
         return digests
 
     def _unpin_upload(self, digest: bytes, upload: bytes) -> None:
-        uploads = self._uploads.get(digest, {})
+        uploads = self.uploads.get(digest, {})
         if upload in uploads:
             del uploads[upload]
             self.upload_pins -= 1
             self._replication_pins -= not upload
             if not uploads:
-                del self._uploads[digest]
+                del self.uploads[digest]
 
     def _release_unpinned(self, digests: Iterable[bytes]) -> list[bytes]:
         """Stop retaining the given chunks that have no pins left, and return them."""
         freeable = []
         for digest in digests:
-            if digest in self._retained and not self.is_pinned(digest):
-                del self._retained[digest]
+            if digest in self.retained and not self.is_pinned(digest):
+                del self.retained[digest]
                 freeable.append(digest)
         return freeable

@@ -127,7 +127,7 @@ def put_rows(
         changes.append(
             (index_key, entry.bucket_id, stored_fingerprint(txn, index_key), entry.fingerprint)
         )
-        _write_row(txn, index_key, entry)
+        write_row(txn, index_key, entry)
     stored_trees.apply_changes(txn, changes, copies)
 
 
@@ -137,7 +137,7 @@ def stored_fingerprint(view: View, index_key: bytes) -> int | None:
     return None if value is None else int.from_bytes(value[_FORMAT_BYTES:_SHORT_VALUE_BYTES])
 
 
-def _write_row(txn: Transaction, index_key: bytes, entry: IndexEntry) -> None:
+def write_row(txn: Transaction, index_key: bytes, entry: IndexEntry) -> None:
     if entry.fingerprint is None:
         txn.delete(PLACES, index_key)
         return

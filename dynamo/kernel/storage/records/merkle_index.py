@@ -48,7 +48,7 @@ class MerkleIndex:
         """True if the trees are being built or complete."""
         self._generation = 0
         """Incremented by each reset, to invalidate reads in flight."""
-        self._cursor: bytes | None = b""
+        self.cursor: bytes | None = b""
         """The rebuild's cursor in `places`, or None once the trees are complete."""
         self._skipped_keys: frozenset[bytes] = frozenset()
         """Rows of `places` that the rebuild skips, because `start` added newer entries."""
@@ -61,14 +61,14 @@ class MerkleIndex:
     @property
     def is_complete(self) -> bool:
         """True if the trees cover all keys."""
-        return self._cursor is None
+        return self.cursor is None
 
     def is_partition_complete(self, partition: int) -> bool:
         """Return True if a partition's trees are complete and may be compared."""
-        if self._cursor is None:
+        if self.cursor is None:
             return True
         stop = self.shape.bounds(partition, self.shape.leaves - 1)[1]
-        return stop is not None and self._cursor >= stop
+        return stop is not None and self.cursor >= stop
 
     def leaves(self, copies: int, partition: int) -> array[int]:
         """Return the leaves of a tree. The caller must not change them."""
@@ -113,7 +113,7 @@ class MerkleIndex:
         self._bucket_copies.clear()
         self._buffered_changes.clear()
         self.is_started = False
-        self._cursor = b""
+        self.cursor = b""
         self._generation += 1
         self._rebuilt_sums = None
         self.is_stored = False
@@ -136,7 +136,7 @@ class MerkleIndex:
                 index_key: key_index.stored_fingerprint(view, index_key) for index_key in pending
             }
             self._bucket_copies, self._trees = snapshot
-            self._cursor = None
+            self.cursor = None
             self.is_stored = True
         else:
             self._skipped_keys = frozenset(pending)
@@ -189,7 +189,7 @@ class MerkleIndex:
 
     async def rebuild_step(self, engine: Engine, run: Executor) -> bool:
         """Run one rebuild step. Return True when the trees are complete. Not reentrant."""
-        start = self._cursor
+        start = self.cursor
         generation = self._generation
         sums = self._rebuilt_sums
         if start is None or sums is None:
@@ -199,15 +199,15 @@ class MerkleIndex:
         )
         if generation != self._generation:
             return False  # The trees were cleared while these rows were read.
-        self._cursor = rows.pop()[0] if len(rows) > REBUILD_ROWS else None
+        self.cursor = rows.pop()[0] if len(rows) > REBUILD_ROWS else None
         for index_key, entry in rows:
             if index_key not in self._skipped_keys:
                 self._add_delta(index_key, entry.bucket_id, entry.fingerprint or 0)
             copies = self._bucket_copies.get(entry.bucket_id) or self.copies_of(entry.bucket_id)
             sums.add((index_key, entry.bucket_id, None, entry.fingerprint), copies)
-        if self._cursor is None:
+        if self.cursor is None:
             self._skipped_keys = frozenset()
-        return self._cursor is None
+        return self.cursor is None
 
     def _apply_buffered(self) -> None:
         changes, self._buffered_changes = self._buffered_changes, []

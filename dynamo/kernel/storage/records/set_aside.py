@@ -104,7 +104,7 @@ def set_aside(
         corrupt_version = make_draft(
             write=b"", size=0, etag="", body=stored.corrupt_bytes[:CORRUPT_BYTES_MAX]
         )
-        _add_file(txn, SetAsideFile(bucket_id, key, corrupt_version, is_corrupt=True))
+        add_file(txn, SetAsideFile(bucket_id, key, corrupt_version, is_corrupt=True))
     if stored.is_unmarked:
         actor_epochs.handle_lost_record(txn)
     keep_versions(txn, table, bucket_id, key, stored.record.versions)
@@ -127,12 +127,12 @@ def keep_versions(
         try:
             (full_version,) = bodies.load_bodies(txn, table, row, Record({}, (version,))).versions
         except Corrupt:
-            _add_file(txn, SetAsideFile(bucket_id, key, version, True, purged_name))
+            add_file(txn, SetAsideFile(bucket_id, key, version, True, purged_name))
         else:
-            _add_file(txn, SetAsideFile(bucket_id, key, full_version, purged_name=purged_name))
+            add_file(txn, SetAsideFile(bucket_id, key, full_version, purged_name=purged_name))
 
 
-def _add_file(txn: Transaction, file: SetAsideFile) -> None:
+def add_file(txn: Transaction, file: SetAsideFile) -> None:
     digest = blake2b(msgspec.msgpack.encode(file), digest_size=_HASH_BYTES).digest()
     row = _FILE + file.bucket_id + file.key[:KEY_BYTES] + b"\0" + digest
     is_new = txn.get(ASIDE, row) is None

@@ -103,7 +103,7 @@ def replace_store(folder: Path, inputs: RebuildInputs) -> tuple[str, bool]:
     shutil.rmtree(work_dir, ignore_errors=True)
     try:
         outcome = _rebuild_store(data_file, work_dir, attrs.evolve(inputs, facts=facts))
-        report, is_loss = _compose_report(outcome, inputs, archive_dir, has_file)
+        report, is_loss = compose_report(outcome, inputs, archive_dir, has_file)
         archive_dir.mkdir()
         write_file(str(archive_dir / REPORT_FILE), f"{report}\n".encode(), sync=True)
         if is_loss:
@@ -208,7 +208,7 @@ def _swap_data_file(data_file: Path, new_file: Path, archived_file: Path) -> Non
     sync_directory(str(data_file.parent))
 
 
-def _compose_report(
+def compose_report(
     outcome: RebuildOutcome, inputs: RebuildInputs, archive_dir: Path, is_archived: bool
 ) -> tuple[str, bool]:
     """Return the report on a rebuild, and whether data may be permanently lost."""
