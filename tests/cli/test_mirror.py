@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
+from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
 from tests.support.scripted_node import Reply, ScriptedNode, run_command
 
 PATH = "/v1/buckets/docs/mirrors/m"
@@ -60,3 +62,44 @@ def test_destructive_command_shows_file_count_and_asks_to_confirm(mirrored, word
 def test_a_verification_does_not_advise_a_repair_that_could_cost_the_last_copy(mirrored):
     done = run_command("mirror", "verify", "docs", url=mirrored.url)
     assert (done.exit_code, "--fetch" in done.stderr, "--repair" in done.stderr) == (1, True, False)
+
+
+def prepare_status(store, **fields):
+    status = DeliveryStatus(bucket="docs", kind="copy", target="far", id="d", **fields)
+    deliveries = {"deliveries": [msgspec.to_builtins(status)]}
+    for _ in range(20):
+        store.prepare("GET /v1/buckets/docs/deliveries", Reply(200, deliveries))
+        store.prepare(
+            "GET /v1/mirrors", Reply(200, {"mirrors": [MIRROR | {"bytes_per_second": None}]})
+        )
+    store.prepare(f"POST {PATH}/verify", Reply(200, {"files": 0, "differences": [], "next": None}))
+
+
+GAP = {"state": "failing", "gap_ms": 1, "gap_keys": ("a",), "last_error": "Run a repair."}
+BLOCKED = {"state": "sending", "waiting": 2, "refused": 1, "refused_keys": ("b",)} | {
+    "waiting_deletes": 1,
+    "deletes_wait_for": ("b (version 7)",),
+}
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        (GAP, "may have missed deletes. Run a repair."),
+        (BLOCKED, "1 delete of docs waits for b (version 7), which the source cannot read."),
+    ],
+)
+@pytest.mark.parametrize(("command", "exit_code"), [("ls", 0), ("wait", 1)])
+def test_missed_and_blocked_deletes_are_reported(store, command, exit_code, fields, message):
+    prepare_status(store, **fields)
+    done = run_command("mirror", command, "docs", url=store.url)
+    output = done.stdout + done.stderr
+    assert (done.exit_code, message in output, "up to date" in output) == (exit_code, True, False)
+
+
+def test_a_repair_lets_the_mirror_check_its_gap_again(store):
+    prepare_status(store, **GAP)
+    store.prepare(f"POST {PATH}/verify", Reply(200, {"files": 0, "differences": [], "next": None}))
+    store.prepare(f"POST {PATH}/resume", Reply(200, MIRROR))
+    assert run_command("mirror", "verify", "docs", "--repair", url=store.url).exit_code == 0
+    assert store.requests("POST")[-1].path == f"{PATH}/resume"

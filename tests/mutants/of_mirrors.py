@@ -59,3 +59,10 @@ MUTANTS = (
         ),
     ),
 )
+
+REPORTS_NO_GAP = Mutant(
+    "mirror-reports-no-gap",
+    "A delete whose tombstone is purged counts as delivered.",
+    (),
+    (Edit(f"{RULES}:OverwriteGuard.decide_overwrite", '"gap" if is_gap else "extra"', '"extra"'),),
+)

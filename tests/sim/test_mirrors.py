@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.sim.mirrors.scenario import MirrorScenario
+from dynamo.sim.mirrors.long_waits import CAUSES, DAY_S
+from dynamo.sim.mirrors.scenario import MirrorScenario, MirrorScenarioConfig
 from dynamo.sim.mirrors.sites import MirrorViolation
-from tests.mutants.of_mirrors import MUTANTS
+from tests.mutants.of_mirrors import MUTANTS, REPORTS_NO_GAP
 from tests.mutants.of_moves import ORDERED_IN_THE_PAST
 from tests.mutants.patch import applied
 from tests.support.random_seeds import find_seed, limit_seeds, self_test
@@ -55,3 +56,32 @@ def test_seed_detects_a_move_that_is_ordered_in_the_past():
     with applied(ORDERED_IN_THE_PAST):
         seed = find_seed(hides_a_file, 200, likely=9)
     assert describe_violation(seed) == ""
+
+
+def wait_long(cause, days, mode="offers", bucket_type="plain"):
+    """Return the outcome of deletes that wait for this long."""
+    scenario = MirrorScenario(1, setup=MirrorScenarioConfig(1, mode, bucket_type))
+    scenario.start_sites()
+    scenario.check_long_wait(cause, days * DAY_S)
+    (outcome,) = scenario.event_counts
+    return outcome.removeprefix("long waits ")
+
+
+@pytest.mark.parametrize("bucket_type", ["plain", "versions"])
+@pytest.mark.parametrize("mode", ["offers", "labels", "both ways"])
+@pytest.mark.parametrize("cause", CAUSES)
+def test_a_delete_that_outlives_its_tombstone_is_reported(cause, mode, bucket_type):
+    outcome = wait_long(cause, 9, mode, bucket_type)
+    assert outcome == ("delivered" if cause == "nothing" else "reported")
+
+
+@pytest.mark.parametrize("cause", CAUSES)
+def test_a_delete_that_waits_for_three_days_is_delivered(cause):
+    assert wait_long(cause, 3, bucket_type="versions") == "delivered"
+
+
+@self_test
+@pytest.mark.parametrize("cause", CAUSES[1:])
+def test_a_long_wait_detects_a_forgotten_delete(cause):
+    with applied(REPORTS_NO_GAP), pytest.raises(MirrorViolation, match="has forgotten a delete"):
+        wait_long(cause, 9)

@@ -8,6 +8,7 @@ import attrs
 import msgspec
 
 from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
+from dynamo.features.deliveries.rules.problems import is_recent
 from dynamo.features.deliveries.service import DeliveryService
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
@@ -78,3 +79,9 @@ def delivery_readings(deliveries: DeliveryService) -> Iterator[Gauge]:
     yield make_gauge("delivery_waiting_changes", sum, "waiting")
     yield make_gauge("delivery_refused_files", sum, "refused")
     yield make_gauge("delivery_behind_seconds", max, "behind_s")
+    now = deliveries.wall_ms() / 1000
+    gaps = {
+        target: sum(is_recent(status.gap_ms, now) for status in statuses)
+        for target, statuses in by_target.items()
+    }
+    yield Gauge("delivery_gaps", gaps, _LABELS)

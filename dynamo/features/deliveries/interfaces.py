@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from dynamo.errors import Unavailable
-from dynamo.features.deliveries.rules.delete_order import DeletePermits
+from dynamo.features.deliveries.rules.delete_order import Damage, DeletePermits
 from dynamo.features.deliveries.rules.deliveries import Delivery, DeliveryStatus, Kind
 from dynamo.features.feed.rules.changes import Change
 from dynamo.kernel.model.bucket import Bucket
@@ -34,8 +34,7 @@ class FileFailure(NamedTuple):
     refused_bytes: int | None
     """Size of the file that the target rejected, or None if the failure was local."""
 
-    is_damaged: bool = False
-    """True if the source cannot read its content."""
+    damage: Damage | None = None
 
 
 class FilesFailed(DeliveryFailed):
@@ -104,6 +103,9 @@ class AuditingSender(ChangeSender, Protocol):
 
     def request_fast_round(self) -> None:
         """Start a fast audit round, unless one is already running."""
+
+    def track_lag(self, status: DeliveryStatus) -> None:
+        """Note the status of a worker that has read the feed to its end."""
 
     def amend_status(self, status: DeliveryStatus) -> DeliveryStatus:
         """Add the audit's findings to a delivery status."""

@@ -89,7 +89,7 @@ class DeliveryService:
         self.kinds = {kind.kind: kind for kind in kinds}
         self.schedulers: dict[tuple[str, str], TargetScheduler] = {}
         """The scheduler of each target that this member has used, by (kind, name)."""
-        self._wall_ms = coordinator.wall_ms
+        self.wall_ms = coordinator.wall_ms
         self._http = http
         self._coordinator = coordinator
         self._view = coordinator.view
@@ -151,7 +151,7 @@ class DeliveryService:
     def problems(self) -> list[Problem]:
         """Return the problems of all targets of the cluster, for the self-check."""
         statuses = self.troubled_statuses()
-        now = self._wall_ms() / 1000
+        now = self.wall_ms() / 1000
         kinds = (kind for _, kind in sorted(self.kinds.items()))
         return sort_by_urgency(
             problem for kind in kinds for problem in kind.find_problems(statuses, now)
@@ -175,7 +175,7 @@ class DeliveryService:
                 yield worker.make_status()
 
     def _handle_read(self, request: DeliveriesRead) -> DeliveriesReply:
-        now_ms = self._wall_ms()
+        now_ms = self.wall_ms()
         local_statuses = self.local_statuses(request.bucket)
         statuses = tuple(
             status

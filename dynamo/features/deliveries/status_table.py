@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from dynamo.cli_support.terminal import print_table, print_text
+from dynamo.features.deliveries.rules.waiting_deletes import DAMAGE_REMEDY, describe_waiting_deletes
 from dynamo.text.phrases import MISSING, format_count, render_duration, render_names, render_number
 
 Json = Mapping[str, Any]
@@ -62,6 +63,10 @@ def _format_row(delivery: Json, now: float) -> tuple[str, ...]:
     state = _STATES.get(delivery["state"]) or str(delivery["state"])
     if delivery.get("held") and not delivery["failing_since_ms"]:
         state = "stopped" if delivery["is_stopped"] else "conflicts"
+    elif has_only_gap(delivery):
+        state = "missed deletes"
+    elif delivery["state"] == "sending" and delivery.get("deletes_wait_for"):
+        state = "deletes wait"
     elif delivery["state"] == "sending" and has_only_refused(delivery):
         state = "files rejected"
     elif delivery["failing_since_ms"]:
@@ -81,6 +86,21 @@ def _format_row(delivery: Json, now: float) -> tuple[str, ...]:
 def has_only_refused(delivery: Json) -> bool:
     """Return True if the backlog consists only of rejected files."""
     return 0 < delivery["waiting"] <= delivery["refused"] and not delivery["has_more"]
+
+
+def has_only_gap(delivery: Json) -> bool:
+    """Return True if a mirror would be up to date, had it not missed deletes."""
+    has_other_cause = delivery["failing_since_ms"] or delivery.get("held")
+    return delivery["state"] == "failing" and bool(delivery["gap_ms"]) and not has_other_cause
+
+
+def format_waiting_deletes(delivery: Json) -> str:
+    """Say what a mirror's deletes wait for and what to do, or return "" if none waits."""
+    if not (count := delivery.get("waiting_deletes")):
+        return ""
+    damaged_files = delivery["deletes_wait_for"]
+    message = describe_waiting_deletes(delivery["bucket"], count, damaged_files)
+    return f"{message} {DAMAGE_REMEDY}" if damaged_files else message
 
 
 def format_refused(delivery: Json) -> tuple[str, str]:
@@ -107,6 +127,15 @@ def _describe_failures(delivery: Json) -> Iterator[str]:
     if delivery["refused"]:
         count, examples = format_refused(delivery)
         yield f"The {_format_target(delivery)} rejects {count} of {delivery['bucket']}: {examples}."
+    if waiting_deletes := format_waiting_deletes(delivery):
+        yield waiting_deletes
+    if has_only_gap(delivery):
+        yield f"The {_format_target(delivery)} may have missed deletes. {delivery['last_error']}"
+    elif delivery.get("gap_keys"):
+        yield (
+            f"The {_format_target(delivery)} may have missed deletes of {delivery['bucket']}. Run "
+            "`dynamo doctor` for advice."
+        )
     if omissions := delivery.get("omissions"):
         bucket = delivery["bucket"]
         yield (

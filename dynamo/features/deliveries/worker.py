@@ -30,6 +30,7 @@ from dynamo.features.deliveries.rules.delete_order import DeleteOrder, DeletePer
 from dynamo.features.deliveries.rules.deliveries import EXAMPLE_KEYS_MAX, Delivery, DeliveryStatus
 from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.rules.changes import EVERYTHING, Change, ChangePage, PositionExpired
+from dynamo.kernel.model.formats.versions import NULL
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Semaphore
 
@@ -215,6 +216,10 @@ class DeliveryWorker:
         pending_times = [time_ms for time_ms in times if time_ms is not None]
         oldest_ms = max(min(pending_times, default=now_ms), delivery.created_ms)
         is_busy = bool(pending_times) or not backlog.position or self._progress.has_more_refused
+        blockers = [
+            key if version_id == NULL else f"{key} (version {version_id})"
+            for key, version_id in self._order.blockers.items()
+        ]
         status = DeliveryStatus(
             **delivery_identity_fields(self.record.bucket, delivery),
             state="failing" if fields["failing_since_ms"] else "sending" if is_busy else "current",
@@ -226,6 +231,8 @@ class DeliveryWorker:
             is_unreadable=is_unreadable,
             refused=len(refused_keys),
             refused_keys=tuple(refused_keys[:EXAMPLE_KEYS_MAX]),
+            waiting_deletes=len(self._order),
+            deletes_wait_for=tuple(blockers[:EXAMPLE_KEYS_MAX]),
             **fields,
         )
         return status if self._auditor is None else self._auditor.amend_status(status)
@@ -379,7 +386,7 @@ class DeliveryWorker:
         failed_keys: Collection[str] = ()
         if isinstance(error, FilesFailed):
             failed_keys = error.files
-            permits.damaged = {key for key, file in error.files.items() if file.is_damaged}
+            permits.damaged = {key: file.damage for key, file in error.files.items() if file.damage}
         elif error is not None:
             failed_keys = {change.key for change in changes}
         sent_count = len(changes) - len({*failed_keys, *permits.denied})
@@ -475,6 +482,8 @@ class DeliveryWorker:
             has_capacity = len(backlog) < self._retry_capacity() // 2
             if self._order.needs_audit or (self._progress.has_more_refused and has_capacity):
                 sender.request_fast_round()
+            if has_caught_up:
+                sender.track_lag(self.make_status())
             is_due = self._clock.seconds() >= sender.audit_at
             pause_s = AUDIT_DUE_POLL_S if is_due else AUDIT_POLL_S
             if is_due and has_caught_up and backlog.unrefused_count < self._context.page_size // 2:

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from typing import Literal, NamedTuple
 
-from dynamo.errors import DynamoError, MissingChunks
+from dynamo.errors import DynamoError
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.backlog import SMALL_BYTES
+from dynamo.features.deliveries.rules.delete_order import Damage
 from dynamo.features.mirrors.rules.last_copies import Risk, Ruling, TargetCopy
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
+from dynamo.kernel.model.formats.versions import NULL
 
 Difference = Literal["missing", "different", "partial", "extra", "kept", "newer", "failed"]
 """`partial`: only metadata differs. `kept`: the source file is deleted, but such deletes are not
@@ -38,8 +40,15 @@ class Mismatch(NamedTuple):
     is_hidden: bool = False
     """True if a version that the target retains hides the source's current one there."""
 
-    is_damaged: bool = False
-    """True if the source cannot read its content."""
+    is_gap: bool = False
+    """True if the source may have deleted the copy's original, but has no tombstone."""
+
+    damage: Damage | None = None
+
+    @property
+    def is_damaged(self) -> bool:
+        """True if the source cannot read the current version."""
+        return self.damage is not None and self.damage.is_current
 
 
 def merge_mismatches(first: Mismatch | None, second: Mismatch) -> Mismatch:
@@ -51,6 +60,8 @@ def merge_mismatches(first: Mismatch | None, second: Mismatch) -> Mismatch:
         is_unresolved = not mismatch.is_repaired and mismatch.difference != "kept"
         return (
             mismatch.difference == "failed",
+            mismatch.is_damaged,
+            mismatch.damage is None,
             mismatch.is_held,
             is_unresolved,
             mismatch.is_repaired,
@@ -58,6 +69,7 @@ def merge_mismatches(first: Mismatch | None, second: Mismatch) -> Mismatch:
 
     return max(first, second, key=precedence)._replace(
         is_due=first.is_due or second.is_due,
+        is_gap=first.is_gap or second.is_gap,
         risk=max(first.risk, second.risk),
         copies_at_risk=first.copies_at_risk + second.copies_at_risk,
     )
@@ -72,6 +84,7 @@ def mismatch_from_ruling(
         "kept" if ruling == "kept" else difference,
         is_due=ruling == "go",
         is_held=ruling == "hold",
+        is_gap=ruling == "gap",
         risk=risk,
         copies_at_risk=(copy,) if risk else (),
     )
@@ -95,13 +108,25 @@ def is_outage(error: DynamoError, size: int) -> bool:
     return is_down and not (is_full and size > SMALL_BYTES)
 
 
-def mismatch_from_error(error: DynamoError, size: int) -> Mismatch:
-    if isinstance(error, MissingChunks):
+def mismatch_from_damage(version_id: str, size: int, *, is_current: bool) -> Mismatch:
+    """Describe a version whose content the source cannot read."""
+    if is_current:
+        version = "" if version_id == NULL else f" (version {version_id})"
         reason = (
-            "The source cannot read this file. If it was renamed, the target may have the last "
-            "copy under the old name, so deletes wait. Save that copy, and then upload or delete "
-            "the file."
+            f"The source cannot read this file{version}. If it was renamed, the target may have "
+            "the last copy under the old name. Save that copy, and then upload or delete the file."
         )
-        return Mismatch("failed", reason=reason, is_damaged=True)
+    else:
+        reason = (
+            f"The source cannot read the old version {version_id} of this file. If it cannot be "
+            f"recovered, erase it with `dynamo rm --version {version_id} BUCKET/FILE`."
+        )
+    # An old version counts as rejected, so that no delete waits for it.
+    refused_bytes = None if is_current else size
+    damage = Damage(version_id, is_current)
+    return Mismatch("failed", reason=reason, refused_bytes=refused_bytes, damage=damage)
+
+
+def mismatch_from_error(error: DynamoError, size: int) -> Mismatch:
     is_refusal = isinstance(error, DeliveryFailed)
     return Mismatch("failed", reason=str(error), refused_bytes=size if is_refusal else None)

@@ -181,6 +181,12 @@ class Replicator:
         return BATCH_MAX if self._capabilities and self._capabilities.greeting else 1
 
     @property
+    def is_two_way(self) -> bool:
+        """True if the target bucket had mirrors of its own when it was last probed."""
+        greeting = self._capabilities and self._capabilities.greeting
+        return greeting is not None and greeting.has_mirrors
+
+    @property
     def omissions(self) -> set[str]:
         """Kinds of metadata that were omitted because the target rejects them."""
         return self._uploader.workarounds.omissions
@@ -242,7 +248,7 @@ class Replicator:
                 guard,
                 deletes="all" if is_plain else rule.deletes,
                 deletes_since_ms=since_ms,
-                is_two_way=capabilities.greeting is not None and capabilities.greeting.has_mirrors,
+                is_two_way=self.is_two_way,
             )
             source = self._open_source(rule_guard, sends=task in ("follow", "repair"))
             sync: ClusterSyncBatch | S3SyncBatch

@@ -18,6 +18,7 @@ from dynamo.features.deliveries.interfaces import (
 )
 from dynamo.features.deliveries.rules.delete_order import MISSED, DeletePermits
 from dynamo.features.deliveries.rules.deliveries import EXAMPLE_KEYS_MAX, DeliveryStatus
+from dynamo.features.deliveries.rules.problems import is_recent
 from dynamo.features.feed.rules.changes import Change
 from dynamo.features.mirrors.mismatches import Mismatch
 from dynamo.features.mirrors.paired_listing import PairedListingPage, read_paired_page
@@ -31,7 +32,11 @@ from dynamo.features.mirrors.rules.last_copies import (
     add_blind_spot,
 )
 from dynamo.features.mirrors.rules.offers import BODY_BYTES_MAX, arrived_ms
-from dynamo.features.mirrors.rules.problems import describe_conflicts, describe_resolutions
+from dynamo.features.mirrors.rules.problems import (
+    describe_conflicts,
+    describe_gap,
+    describe_resolutions,
+)
 from dynamo.features.mirrors.s3_client.labels import read_label
 from dynamo.features.mirrors.source_bucket import FileToSync, SyncTask
 from dynamo.features.mirrors.sync_to_s3 import FILES_AT_ONCE
@@ -85,6 +90,9 @@ class MirrorSender:
 
     _next_fast_round_at: float = -inf
 
+    _is_seeking_gaps: bool = False
+    """True during the audit round that follows a long lag."""
+
     @property
     def address(self) -> str:
         return f"{self.replicator.target.remote.url}/{self.replicator.mirror.bucket}"
@@ -92,6 +100,10 @@ class MirrorSender:
     @property
     def batch_max(self) -> int:
         return self.replicator.batch_max
+
+    @property
+    def _is_late(self) -> bool:
+        return self._findings.is_late(self.replicator.coordinator.wall_ms(), self.replicator.keep_s)
 
     def is_wanted(self, change: Change) -> bool:
         """Accept every change: even after a delete, older versions may need replicating."""
@@ -109,10 +121,17 @@ class MirrorSender:
             mirror=self.replicator.mirror.id,
             missed_ms=findings.missed_ms,
             omissions=findings.omissions,
+            gap_ms=self._find_gap_ms(status.gap_ms),
+            gap_keys=findings.gap_keys,
         )
         if not findings.held:
-            is_auditing = status.state == "current" and (self._urgent_pages or self._wants_round)
-            return replace(status, state="sending") if is_auditing else status
+            if status.state != "current":
+                return status
+            if self._urgent_pages or self._wants_round or (self._is_late and not findings.gap_keys):
+                return replace(status, state="sending")
+            if status.gap_ms:
+                return replace(status, state="failing", last_error=describe_gap(status))
+            return status
         status = replace(
             status,
             state="failing",
@@ -126,6 +145,17 @@ class MirrorSender:
         return replace(
             status, last_error=f"{describe_conflicts(status)} {describe_resolutions(status)}"
         )
+
+    def _find_gap_ms(self, expired_ms: int) -> int:
+        """Return the time of the gap to report, or 0, given when the feed position expired."""
+        findings = self._findings
+        now_ms = self.replicator.coordinator.wall_ms()
+        if findings.gap_keys:
+            return now_ms
+        unchecked_ms = expired_ms if expired_ms > findings.on_time_ms else 0
+        two_way_ms = findings.gap_ms if findings.gap_ms > findings.resumed_ms else 0
+        gap_ms = max(unchecked_ms, two_way_ms)
+        return gap_ms if is_recent(gap_ms, now_ms / 1000) else 0
 
     # Startup.
 
@@ -162,6 +192,11 @@ class MirrorSender:
             findings.spots = add_blind_spot(
                 findings.spots, BlindSpot(watermark_ms, capabilities.now_ms)
             )
+        if findings.on_time_ms <= mirror.deletes_since_ms:
+            # Deletes from before the current rule are not replicated, so none of them is missed.
+            now_ms = self.replicator.coordinator.wall_ms()
+            findings.on_time_ms = max(now_ms, mirror.deletes_since_ms + 1)
+            findings.gap_keys = ()
         self._begin_round()
         if findings.resumed_ms != mirror.resumed_ms:
             findings.resumed_ms = mirror.resumed_ms
@@ -208,9 +243,13 @@ class MirrorSender:
             )
             for change in changes
         ]
+        mismatches = await self._sync_files(files, "follow")
+        if gap_keys := [key for key, mismatch in mismatches.items() if mismatch.is_gap]:
+            self._findings.add_gaps(gap_keys)
+            await self._save_findings()
         failures = {
-            key: FileFailure(mismatch.reason, mismatch.refused_bytes, mismatch.is_damaged)
-            for key, mismatch in (await self._sync_files(files, "follow")).items()
+            key: FileFailure(mismatch.reason, mismatch.refused_bytes, mismatch.damage)
+            for key, mismatch in mismatches.items()
             if mismatch.difference == "failed"
         }
         if failures:
@@ -220,7 +259,8 @@ class MirrorSender:
         """Replicate or compare files, apply the operator's decision, and record conflicts."""
         replicator = self.replicator
         findings = self._findings
-        guard = await replicator.make_overwrite_guard(findings)
+        was_late = self._is_seeking_gaps or (self._is_late and bool(findings.gap_keys))
+        guard = attrs.evolve(await replicator.make_overwrite_guard(findings), was_late=was_late)
         mismatches = await replicator.sync_files(
             files, task, guard, on_uploaded=self._check_label_support
         )
@@ -306,6 +346,24 @@ class MirrorSender:
             self._wants_round = True
             self.audit_at = -inf
 
+    def track_lag(self, status: DeliveryStatus) -> None:
+        """Start a search for missed deletes when the mirror has caught up after a long lag."""
+        findings = self._findings
+        if not self._is_open:
+            return
+        now_ms = self.replicator.coordinator.wall_ms()
+        if findings.record_lag(status.behind_s, now_ms, self.replicator.keep_s):
+            self.audit_at = -inf  # The audit step saves the findings.
+        if not self._is_late or status.waiting or findings.is_stopped:
+            return
+        may_get_files_back = self.replicator.is_two_way and self.replicator.mirror.deletes != "none"
+        if may_get_files_back and findings.gap_ms <= findings.on_time_ms:
+            findings.gap_ms = now_ms
+            self.audit_at = -inf
+        if not (self._is_seeking_gaps or findings.gap_keys):
+            self._is_seeking_gaps = self._wants_round = True
+            self.audit_at = -inf
+
     def _begin_round(self) -> None:
         self._findings.cursor = ""
         self._is_clean = True
@@ -327,15 +385,18 @@ class MirrorSender:
         try:
             page = await read_paired_page(replicator, findings.cursor)
             guard = await replicator.make_overwrite_guard(findings)
-            mismatches = await self._sync_files(
-                self._list_candidates(page, guard, is_waiting), "audit"
-            )
+            files = self._list_candidates(page, guard, is_waiting)
+            mismatches = await self._sync_files(files, "audit")
         except BaseException:
             self.audit_at = -inf
             raise
         failures = {
             key: mismatch for key, mismatch in mismatches.items() if mismatch.difference == "failed"
         }
+        gap_keys = {key for key, mismatch in mismatches.items() if mismatch.is_gap}
+        findings.close_gaps({file.key for file in files} - gap_keys - failures.keys())
+        # In a bucket with siblings, a waiting delete needs no tombstone.
+        findings.add_gaps(key for key in gap_keys if not is_waiting(key))
         due_keys = [
             key for key, mismatch in mismatches.items() if mismatch.is_due and not is_waiting(key)
         ]
@@ -367,15 +428,15 @@ class MirrorSender:
         self, page: PairedListingPage, guard: OverwriteGuard, is_waiting: Callable[[str], bool]
     ) -> list[FileToSync]:
         """Return the files on a listing page that need a full comparison."""
-        conflicts = self._findings.held
+        known_keys = dict.fromkeys([*self._findings.held, *self._findings.gap_keys])
         cursor = self._findings.cursor
         files = [
             pair.make_file(key)
             for key, pair in page.files.items()
-            if key in conflicts or pair.may_differ(guard, self.replicator.target.wall_ms())
-            if key in conflicts or not is_waiting(key) or (pair.target_entries and guard.spots)
+            if key in known_keys or pair.may_differ(guard, self.replicator.target.wall_ms())
+            if key in known_keys or not is_waiting(key) or (pair.target_entries and guard.spots)
         ]
-        unlisted_keys = (key for key in conflicts if key not in page.files and key > cursor)
+        unlisted_keys = (key for key in known_keys if key not in page.files and key > cursor)
         return files + [
             FileToSync(key) for key in unlisted_keys if page.next is None or key <= page.next
         ]
@@ -412,6 +473,10 @@ class MirrorSender:
                 started_ms = self._fast_round_ms + guard.offset_ms
                 started_ms -= 0 if findings.makes_offers else TIME_MARGIN_MS
                 findings.foreign_after_ms = max(since_ms, started_ms)
+            if self._is_seeking_gaps and not self._wants_round:
+                self._is_seeking_gaps = False
+                if not findings.gap_keys:
+                    findings.on_time_ms = self.replicator.coordinator.wall_ms()
             self._fast_round_ms = None
             self._urgent_pages = 0
         pause_s = PAUSE_S if self._fast_round_ms is None else FAST_PAUSE_S

@@ -20,7 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.config.schema import KEEP_S
-from dynamo.errors import DynamoError, NotReady
+from dynamo.errors import DynamoError, MissingChunks, NotReady
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import Encryption, key_kind
 from dynamo.features.mirrors.mismatches import (
@@ -29,6 +29,7 @@ from dynamo.features.mirrors.mismatches import (
     is_outage,
     mark_hidden,
     merge_mismatches,
+    mismatch_from_damage,
     mismatch_from_error,
     mismatch_from_ruling,
 )
@@ -334,6 +335,14 @@ class ClusterSyncBatch:
         """Await `work`. Record a per-file failure and return None, but propagate an outage."""
         try:
             return await work
+        except MissingChunks:
+            current_rank = self._current_ranks.get(original.key)
+            is_current = current_rank is not None and original.rank >= current_rank
+            mismatch = mismatch_from_damage(
+                original.id, original.version.size, is_current=is_current
+            )
+            self._record_mismatch(original.key, mismatch)
+            return None
         except DynamoError as error:
             if is_outage(error, original.version.size):
                 raise

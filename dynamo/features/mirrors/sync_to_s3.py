@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import attrs
 
 from dynamo.bounds import BoundedMap
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, MissingChunks
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import key_kind
@@ -22,6 +22,7 @@ from dynamo.features.mirrors.mismatches import (
     Mismatch,
     is_outage,
     merge_mismatches,
+    mismatch_from_damage,
     mismatch_from_error,
     mismatch_from_ruling,
 )
@@ -111,8 +112,8 @@ class S3SyncBatch:
     on_uploaded: Callable[[str], Awaitable[None]] | None
     """Called with the key after each upload."""
 
-    _sizes: dict[str, int] = attrs.field(factory=dict)
-    """Size of the last version sent, by key."""
+    _last_read: dict[str, SourceVersion] = attrs.field(factory=dict)
+    """The last version that was sent or compared, by key."""
 
     @property
     def _is_dry_run(self) -> bool:
@@ -130,32 +131,57 @@ class S3SyncBatch:
         }
 
     async def _sync_file(self, file: FileToSync) -> Mismatch | None:
-        first_mismatch: Mismatch | None = None
         try:
-            if reason := await self.uploader.probes.find_name_problem(file.key):
-                if await self._exists_on_source(file):
-                    raise DeliveryFailed(reason)
-                return None
-            for attempt in range(ROUNDS_MAX):
-                sync = self._sync_versions if self.copies_versions else self._sync_current
-                mismatch, is_done = await sync(file, attempt)
-                if self._is_dry_run:
-                    return mismatch
-                if is_done and mismatch is not None and not mismatch.is_due:
-                    return merge_mismatches(first_mismatch, mismatch)
-                first_mismatch = first_mismatch or (
-                    mismatch and mismatch._replace(is_repaired=True, is_due=False)
-                )
-                if is_done:
-                    return first_mismatch
-            raise DeliveryFailed(
-                "The file or its target copy changed during every replication attempt."
-            )
+            return await self._sync_readable_versions(file)
         except DynamoError as error:
-            size = self._sizes.get(file.key, 0)
+            original = self._last_read.get(file.key)
+            size = 0 if original is None else original.version.size
             if is_outage(error, size):
                 raise
             return mismatch_from_error(error, size)
+
+    async def _sync_readable_versions(self, file: FileToSync) -> Mismatch | None:
+        """Synchronize a file. Leave out its damaged old versions, which would block the later."""
+        damaged_ids: set[str] = set()
+        failure: Mismatch | None = None
+        for _ in range(VERSIONS_MAX):
+            try:
+                mismatch = await self._sync_until_stable(file, damaged_ids)
+                return merge_mismatches(mismatch, failure) if failure else mismatch
+            except MissingChunks:
+                if (damaged := self._last_read.get(file.key)) is None:
+                    raise
+            current = _find_current(await self.source.read_versions(file))
+            is_current = current is not None and current.id == damaged.id
+            failure = mismatch_from_damage(damaged.id, damaged.version.size, is_current=is_current)
+            if is_current or damaged.id in damaged_ids:
+                break
+            damaged_ids.add(damaged.id)
+        return failure
+
+    async def _sync_until_stable(self, file: FileToSync, damaged_ids: set[str]) -> Mismatch | None:
+        if reason := await self.uploader.probes.find_name_problem(file.key):
+            if await self._exists_on_source(file):
+                raise DeliveryFailed(reason)
+            return None
+        first_mismatch: Mismatch | None = None
+        for attempt in range(ROUNDS_MAX):
+            if self.copies_versions:
+                mismatch, is_done = await self._sync_versions(file, attempt, damaged_ids)
+            else:
+                mismatch, is_done = await self._sync_current(file, attempt)
+            if self._is_dry_run:
+                return mismatch
+            if is_done and mismatch is not None and not mismatch.is_due:
+                return merge_mismatches(first_mismatch, mismatch)
+            first_mismatch = first_mismatch or (
+                mismatch and mismatch._replace(is_repaired=True, is_due=False)
+            )
+            if is_done:
+                return first_mismatch
+        raise DeliveryFailed(
+            "The file or its target copy changed during every replication attempt."
+        )
 
     async def _exists_on_source(self, file: FileToSync) -> bool:
         return _find_current(await self.source.read_versions(file)) is not None
@@ -223,7 +249,7 @@ class S3SyncBatch:
         return bool(key_kind(original.version)) and not is_encrypted
 
     async def _upload_version(self, original: SourceVersion, condition: Headers) -> TargetResponse:
-        self._sizes[original.key] = original.version.size
+        self._last_read[original.key] = original
         response = await self.uploader.put(self.source, original, condition)
         if self.on_uploaded is not None:
             await self.on_uploaded(original.key)
@@ -235,6 +261,7 @@ class S3SyncBatch:
         """During verification, compare a copy's size, ETag, headers and optionally content."""
         if self.task not in ("compare", "repair"):
             return None
+        self._last_read[original.key] = original
         if self.comparer is not None and (
             reason := await self.comparer.find_difference(original, target_version)
         ):
@@ -251,7 +278,9 @@ class S3SyncBatch:
             return Mismatch("partial", reason=f"These headers differ: {', '.join(names)}."[:500])
         return None
 
-    async def _sync_versions(self, file: FileToSync, attempt: int) -> SyncOutcome:
+    async def _sync_versions(
+        self, file: FileToSync, attempt: int, damaged_ids: set[str]
+    ) -> SyncOutcome:
         """Synchronize a file's version history. `attempt` counts earlier attempts."""
         key = file.key
         listing = await self._list_versions(file.key)
@@ -275,9 +304,15 @@ class S3SyncBatch:
                 flaw = flaw or mismatch
                 if mismatch is not None and not (attempt or self._is_dry_run):
                     labels[index] = _FLAWED
+        # A damaged version that the target has stays in the plan, which would otherwise erase it.
+        wanted_labels = [
+            _history_label(original)
+            for original in copyable_versions
+            if original.id not in damaged_ids or any(copy.id == original.id for _, copy in copies)
+        ]
         plan = plan_versions(
             omit_dropped_markers(
-                [*map(_history_label, copyable_versions)],
+                wanted_labels,
                 labels,
                 has_tried=bool(attempt) or self._is_dry_run,
             ),
@@ -341,8 +376,10 @@ class S3SyncBatch:
                 labels.append(label)
                 continue
             labels.append(FOREIGN)
+            # A version without a label is not a copy, so no delete of the source applies to it.
+            is_unrelated = not label and ruling in ("go", "gap")
             mismatch = mismatch_from_ruling(
-                "extra" if ruling == "go" else ruling, risk, copy, "extra"
+                "extra" if is_unrelated else ruling, risk, copy, "extra"
             )
             if risk == "foreign" and originals and index > last_live_index:
                 # A PUT would hide it.

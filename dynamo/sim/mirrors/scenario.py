@@ -6,6 +6,7 @@
 - After `resume --fetch`, the mirror catches up and has every file.
 - A moved or copied file ends as an upload at that time would. No earlier version hides it.
 - A slow mirror always has a renamed file under one of its names, even if a node is killed.
+- A delete is delivered or reported as a gap, however long it waits (`long_waits`).
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from random import Random
 
 import attrs
 
+from dynamo.sim.mirrors.long_waits import CAUSES, WAITS_S, LongWait
 from dynamo.sim.mirrors.sites import BUCKET, MirrorSite, MirrorViolation, TwoClusterWorld
 from dynamo.sim.node_logs import watching_logs
 from dynamo.sim.world.tally import InvariantTally
@@ -58,9 +60,17 @@ class MirrorScenarioConfig:
 
 
 class MirrorScenario:
-    """The mirror simulation for one seed. `log_line` receives a line for each step."""
+    """The mirror simulation for one seed. `log_line` receives a line for each step.
 
-    def __init__(self, seed: int, log_line: Callable[[str], object] | None = None) -> None:
+    `setup` replaces the configuration that the seed would choose.
+    """
+
+    def __init__(
+        self,
+        seed: int,
+        log_line: Callable[[str], object] | None = None,
+        setup: MirrorScenarioConfig | None = None,
+    ) -> None:
         self.rng = rng = Random(f"{seed}:mirrors")
         size = rng.choice((1, 1, 1, 3))
         mode = rng.choice(("offers", "labels") * 2 + ("both ways",))
@@ -68,8 +78,8 @@ class MirrorScenario:
         bucket_types = ("plain", "plain", "versions") + ("siblings",) * (
             size == 1 and mode != "both ways"
         )
-        self.setup = MirrorScenarioConfig(size, mode, rng.choice(bucket_types))
-        self.world = TwoClusterWorld(seed, size)
+        self.setup = setup or MirrorScenarioConfig(size, mode, rng.choice(bucket_types))
+        self.world = TwoClusterWorld(seed, self.setup.size)
         self.primary = MirrorSite(self.world, self.world.names[:-1])
         self.secondary = MirrorSite(self.world, self.world.names[-1:])
         self.event_counts = Counter[str]()
@@ -84,6 +94,7 @@ class MirrorScenario:
         self._quorum = self._way_rng.choice(("strict", "strict", "sloppy"))
         """Only with a strict quorum is a move a conditional write."""
         self._rename_rng = Random(f"{seed}:mirrored renames")
+        self._wait_rng = Random(f"{seed}:long waits")
         self._may_hold = False
 
     def play(self) -> None:
@@ -99,16 +110,20 @@ class MirrorScenario:
             if tally.violations:
                 raise MirrorViolation(tally.violations[0].message)
 
-    def _run_steps(self) -> None:
-        primary = self.primary
-        secondary = self.secondary
-        rng = self.rng
+    def start_sites(self) -> None:
+        """Start both sites, and add their buckets and mirrors."""
         self._log_step(str(self.setup))
-        for site in (primary, secondary):
+        for site in (self.primary, self.secondary):
             site.start()
             self._make_bucket(site)
         for source, target in self._mirror_pairs():
             source.mirror_to(target)
+
+    def _run_steps(self) -> None:
+        primary = self.primary
+        secondary = self.secondary
+        rng = self.rng
+        self.start_sites()
         self._run_workload()
         self._take_snapshots(primary)
         self._take_snapshots(secondary)
@@ -125,6 +140,7 @@ class MirrorScenario:
         self._resume_mirrors()
         self._check_invariants()
         self._check_rename()
+        self.check_long_wait(self._wait_rng.choice(CAUSES), self._wait_rng.choice(WAITS_S))
 
     def _log_step(self, message: str) -> None:
         self._log_line(f"{self.world.elapsed():7.2f} {message}")
@@ -334,6 +350,18 @@ class MirrorScenario:
             self.world.kill(rng.choice(primary.names))
             primary.start()
         primary.wait_until(is_renamed, "The old name of a file is not deleted")
+
+    def check_long_wait(self, cause: str, wait_s: float) -> None:
+        """Let deletes wait for one of the `CAUSES`, and count the outcome in `event_counts`."""
+        self._log_step(f"deletes wait for {wait_s:.0f} s because of {cause}")
+        wait = LongWait(
+            self.primary,
+            self.secondary,
+            self._wait_rng,
+            has_versions=self.setup.bucket_type == "versions",
+            is_two_way=self.setup.mode == "both ways",
+        )
+        self.event_counts[f"long waits {wait.play(cause, wait_s)}"] += 1
 
     def _resume_mirrors(self) -> None:
         """Run `resume --fetch` on each mirror, and wait for it to catch up."""

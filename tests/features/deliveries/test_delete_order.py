@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from dynamo.features.deliveries.rules.backlog import Backlog
-from dynamo.features.deliveries.rules.delete_order import RENAMES_MAX, DeleteOrder
+from dynamo.features.deliveries.rules.delete_order import MISSED, RENAMES_MAX, Damage, DeleteOrder
 from dynamo.features.feed.rules.changes import Change, ChangePage
 
 
@@ -97,3 +97,98 @@ def test_a_webhook_gets_deletes_in_the_order_of_the_feed():
     model.rename("0/0")
     model.read(1, 2)
     assert [change.key for change in model.backlog.take_batch(1, 2)] == ["0/1", "0/0"]
+
+
+CURRENT = Damage("v2", is_current=True)
+OLD = Damage("v1", is_current=False)
+
+
+def reject(model, key, damage, times=3):
+    """Fail the attempts to send a file, by default until it counts as rejected."""
+    for _ in range(times):
+        now = max(0, model.backlog.due_at)
+        changes = model.backlog.take_batch(now, 1)
+        assert [change.key for change in changes] == [key]
+        permits = model.order.begin_attempt(changes)
+        permits.damaged = {key: damage} if damage else {}
+        model.backlog.refuse(changes, {key: 0}, now, 100)
+        model.order.end_attempt(permits, changes, [key], is_down=False)
+
+
+def rename_to_unreadable(damage, capacity=100):
+    model = Model(capacity)
+    model.rename("0/0")
+    model.read(1, 2)
+    model.read(2, 2)
+    reject(model, "0/1", damage)
+    return model
+
+
+@pytest.mark.parametrize(("damage", "blockers"), [(CURRENT, {"0/1": "v2"}), (OLD, {}), (None, {})])
+def test_of_rejected_files_only_a_damaged_current_version_holds_deletes(damage, blockers):
+    order = rename_to_unreadable(damage).order
+    assert (order.blockers, "0/0" in order) == (blockers, bool(blockers))
+
+
+@pytest.mark.parametrize(("damage", "is_held"), [(CURRENT, True), (None, True), (OLD, False)])
+def test_a_later_failure_releases_deletes_only_if_the_damaged_version_is_old(damage, is_held):
+    model = rename_to_unreadable(CURRENT)
+    reject(model, "0/1", damage, times=1)
+    assert ("0/0" in model.order, bool(model.order.blockers)) == (is_held, is_held)
+
+
+@pytest.mark.parametrize("event", ["stored", "deleted"])
+def test_deletes_go_on_when_the_damaged_file_is_sent_or_deleted(event):
+    model = rename_to_unreadable(CURRENT)
+    model.log.append("0/1")
+    if event == "deleted":
+        model.source.remove("0/1")
+    for now in range(1000, 1006):
+        model.read(now, 2)
+        model.begin(now)
+        while model.attempts:
+            model.end(0, now, fails=False)
+    assert (model.target, model.order.blockers) == (model.source, {})
+
+
+def test_a_damaged_file_that_was_written_after_a_delete_does_not_block_it():
+    model = Model(capacity=100)
+    model.rename("0/0")
+    model.read(1, 2)
+    model.read(2, 2)
+    model.begin(2)
+    model.log.append("1/0")
+    model.read(3, 2)
+    reject(model, "1/0", CURRENT)
+    assert ("0/0" in model.order, model.order.blockers) == (True, {})
+    model.end(0, 4, fails=False)
+    assert "0/0" not in model.order
+
+
+def test_a_damaged_file_that_the_audit_has_found_holds_no_delete():
+    model = Model(capacity=100)
+    model.order.add_missed([Change("1/0", "stored", None, "", 0, MISSED)], ends_round=True)
+    reject(model, "1/0", CURRENT)
+    model.source.remove("0/0")
+    model.log.append("0/0")
+    model.read(1, 2)
+    model.read(2, 2)
+    assert ("0/0" in model.order, "0/0" in model.backlog) == (False, True)
+
+
+def test_a_damaged_file_is_named_only_once_a_delete_has_its_barrier():
+    model = Model(capacity=100)
+    model.rename("0/0")
+    model.read(1, 2)
+    reject(model, "0/1", CURRENT)
+    assert model.order.blockers == {}
+    model.read(2, 2)
+    assert model.order.blockers == {"0/1": "v2"}
+
+
+def test_too_many_deletes_do_not_wait_for_a_damaged_file():
+    model = rename_to_unreadable(CURRENT, capacity=2)
+    model.source.remove("1/0")
+    model.log.append("1/0")
+    model.read(3, 2)
+    assert "0/0" not in model.order

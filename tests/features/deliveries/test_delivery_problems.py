@@ -31,6 +31,15 @@ def test_a_receiver_that_does_not_respond_is_one_problem_for_all_its_buckets() -
     )
 
 
+def test_waiting_deletes_are_reported_with_the_version_that_holds_them_back() -> None:
+    blocked = replace(REFUSING, waiting_deletes=2, deletes_wait_for=("b (version 7)",))
+    problems = {problem.code: problem for problem in found(blocked)}
+    assert problems["mirror_deletes_wait"].means == (
+        f"2 deletes of {REFUSING.bucket} wait for b (version 7), which the source cannot read."
+    )
+    assert "All other files are sent" not in problems["mirror_refuses"].means
+
+
 def test_mirror_added_by_url_is_named_after_its_host() -> None:
     (problem,) = found(replace(REFUSING, target="b.example-9001-aa77bc", title="b.example:9001"))
     assert problem.says == "The mirror b.example:9001 rejects some files."

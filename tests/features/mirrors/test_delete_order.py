@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from blake3 import blake3
 
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors import replicator
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient
-from tests.support.cluster import body_of
+from tests.support.cluster import API_PORT, body_of
 from tests.support.s3 import BUCKET
 from tests.support.sites import make_sites, settle
 
@@ -181,6 +183,85 @@ def test_renaming_a_corrupt_file_does_not_erase_its_last_intact_copy(protocol, h
         here.put("b/0", content)
     here.cluster.pass_time(30)
     assert list_keys(there) == list_keys(here)
+
+
+def damage_unsent_version(here):
+    """Store a version of `b` that the source cannot read, delete `a`, and return the version id."""
+    content = body_of(300_000)
+    here.put("b", content)
+    here.cluster.up[0].rot(blake3(content).digest())
+    here.ask("DELETE", f"/{BUCKET}/a")
+    here.cluster.pass_time(30)
+    return dict(here.history())["b"]
+
+
+def test_only_a_damaged_current_version_holds_deletes_back(protocol):
+    here, there = make_sites(1, 1)
+    here.keep_versions()
+    here.put("a")
+    mirror = here.mirror_to(there)
+    settle(here)
+    version_id = damage_unsent_version(here)
+    (status,) = here.deliveries()
+    assert (list_keys(there), status["waiting_deletes"]) == (["a"], 1)
+    assert status["deletes_wait_for"] == [f"b (version {version_id})"]
+
+    here.put("b", b"intact")
+    here.cluster.pass_time(10)
+    copied_versions = there.history()
+    here.cluster.pass_time(40)
+    (status,) = here.deliveries()
+    assert (there.contents(), there.history()) == ({"b": b"intact"}, copied_versions)
+    assert (status["waiting_deletes"], status["deletes_wait_for"]) == (0, [])
+    assert f"dynamo rm --version {version_id}" in status["last_error"]
+
+    assert here.verify(mirror, repair=True)["b"] == "failed"
+    here.ask("DELETE", f"/{BUCKET}/b?versionId={version_id}")
+    assert "b" not in here.verify(mirror, repair=True)
+    settle(here)
+
+
+def pass_days(site, days):
+    for _ in range(days // 3):
+        site.cluster.wall.jump(3 * 86400)
+        site.cluster.pass_time(8)
+
+
+def test_a_gap_is_reported_until_a_repair_closes_it(protocol):
+    here, there = make_sites(1, 1)
+    here.put("a")
+    mirror = here.mirror_to(there)
+    settle(here)
+    damage_unsent_version(here)
+    pass_days(here, 9)
+    here.put("b", b"intact")
+    here.cluster.pass_time(10)
+    here.resume(mirror)
+    here.restart()
+    pass_days(here, 3)
+    (status,) = here.deliveries()
+    assert (status["state"], status["gap_keys"], list_keys(there)) == ("failing", ["a"], ["a", "b"])
+    metrics = here.ask("GET", "/metrics", port=API_PORT).body.decode()
+    assert re.search(r"^dynamo_delivery_gaps\{.*\} 1", metrics, re.MULTILINE)
+    here.verify(mirror, repair=True)
+    here.resume(mirror)
+    settle(here)
+    assert (here.deliveries()[0]["gap_ms"], list_keys(there)) == (0, ["b"])
+
+
+def test_copies_that_were_kept_on_purpose_are_no_gap(protocol):
+    here, there = make_sites(1, 1)
+    here.put("a")
+    here.mirror_to(there, deletes=False)
+    settle(here)
+    here.ask("DELETE", f"/{BUCKET}/a")
+    here.cluster.pass_time(3)
+    here.mirror_to(there, deletes=True)
+    settle(here)
+    pass_days(here, 12)
+    here.restart()
+    settle(here)
+    assert (here.deliveries()[0]["gap_ms"], list_keys(there)) == (0, ["a"])
 
 
 @pytest.fixture

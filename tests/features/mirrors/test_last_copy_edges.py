@@ -53,7 +53,7 @@ def test_the_risk_of_replacing_a_copy(guard, copy, source, risk):
 @pytest.mark.parametrize(
     ("guard", "copy", "source", "ruling"),
     [
-        ({"released_ms": 9000}, OURS, SourceRecordSummary(None), "extra"),
+        ({"released_ms": 9000}, OURS, SourceRecordSummary(None), "gap"),
         ({"deletes": "none"}, OURS, DELETED, "kept"),
         ({"is_stopped": True}, OURS._replace(etag="source"), LIVE, "go"),
         ({"deletes_since_ms": 5900, "offset_ms": 100}, OURS, DELETED, "go"),

@@ -104,11 +104,13 @@ const since = ms => duration(Math.max(0, now() - ms) / 1000);
 const changes = number => `${count(number)} change${number === 1 ? "" : "s"}`;
 
 /** Describe the progress of a delivery. */
-function progress({state, waiting, has_more: hasMore, behind_s: behind, sent, last_success_ms: success, held, is_stopped: isStopped}) {
+function progress({state, waiting, has_more: hasMore, behind_s: behind, sent, last_success_ms: success, held, is_stopped: isStopped,
+  failing_since_ms: failing, gap_ms: gap}) {
   if (state === "unserved") return "Nothing is sent.";
   if (state === "unknown") return "The sending node has not reported its progress.";
   const done = sent ? `${changes(sent)} sent${success ? `, the last ${since(success)} ago` : ""}.` : "Nothing was sent yet.";
   if (held) return `${isStopped ? "Stopped" : "Holding back files"}. ${done}`;
+  if (state === "failing" && gap && !failing) return `Deletes may be missing. ${done}`;
   if (state === "sending" && !waiting && !hasMore) return `Comparing source and target. ${done}`;
   if (state === "current") return `Up to date. ${done}`;
   const left = waiting ? `${hasMore ? "more than " : ""}${changes(waiting)} to send` : "changes pending";
@@ -117,12 +119,16 @@ function progress({state, waiting, has_more: hasMore, behind_s: behind, sent, la
 
 /** Return a sentence for each thing that is wrong. */
 function failures({state, failing_since_ms: failing, last_error: error, refused, refused_keys: keys, gap_ms: gap,
-  has_more_refused: hasMore, missed_ms: missed, omissions}) {
+  has_more_refused: hasMore, missed_ms: missed, omissions, gap_keys: gapKeys, waiting_deletes: deletes,
+  deletes_wait_for: damaged}) {
   return [
     failing && html`It has failed for ${since(failing)}, and is being retried. <bdi>${readable(error)}</bdi>`,
     state === "unserved" && "No node that is up knows this target.",
     refused && html`The target rejects ${hasMore ? "more than " : ""}${files(refused)}: <bdi>${examples(keys, refused)}</bdi>. ${state === "failing" ? "" : readable(error)}`,
-    gap && now() - gap < DAY_MS && `It was too far behind ${since(gap)} ago, and may have missed deletes.`,
+    damaged?.length && html`${count(deletes)} ${deletes === 1 ? "delete waits" : "deletes wait"} for <bdi>${names(damaged.map(readable))}</bdi>, which this cluster cannot read.`,
+    gapKeys?.length
+      ? html`It may have missed deletes, such as of <bdi>${names(gapKeys.map(readable))}</bdi>. Compare both sides with <code>dynamo mirror verify</code>.`
+      : gap && now() - gap < DAY_MS && `It was too far behind ${since(gap)} ago, and may have missed deletes.`,
     missed && now() - missed < DAY_MS && `Copies were missing on the target ${since(missed)} ago. They are sent again.`,
     omissions?.length && `Some copies lack ${names(omissions)}.`,
   ].filter(Boolean);

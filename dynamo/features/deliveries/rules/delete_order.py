@@ -9,7 +9,7 @@ the order of writes, so a delete goes through three steps:
 3. The changes up to the barrier are delivered. The delete returns to the backlog, with a permit.
 
 A write that the source cannot read is not rejected: the target may have its only intact copy under
-the old name. Deletes wait until it is repaired or deleted, or until too many are held.
+the old name. Deletes wait until it is repaired, replaced or deleted, or until too many are held.
 
 Later writes are on later pages, so they do not delay it. Permits are not checkpointed: after a
 restart, each delete begins again.
@@ -20,6 +20,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from itertools import chain
 from math import inf
+from typing import NamedTuple
 
 import attrs
 
@@ -37,6 +38,13 @@ STALLED_FAILURES = 12
 """Failures, beyond one per write, after which a target that responds gets the deletes anyway."""
 
 
+class Damage(NamedTuple):
+    """A version whose content the source cannot read."""
+
+    version_id: str
+    is_current: bool
+
+
 @attrs.define(eq=False, repr=False)
 class DeletePermits:
     """Tells a sender which files it may delete in one attempt, and collects the other deletes."""
@@ -44,8 +52,8 @@ class DeletePermits:
     granted: frozenset[str] = frozenset()
     denied: set[str] = attrs.field(factory=set)
 
-    damaged: set[str] = attrs.field(factory=set)
-    """The files that have failed because the source cannot read them."""
+    damaged: dict[str, Damage] = attrs.field(factory=dict)
+    """The files that have failed because the source cannot read one of their versions."""
 
     has_reached_target: bool = False
     """Set by the sender once the target has responded to a probe."""
@@ -83,6 +91,8 @@ class DeleteOrder:
         """The same for the changes in flight."""
         self._damaged: dict[str, float] = {}
         """The same for the writes from the feed that the source cannot read."""
+        self._damaged_versions: dict[str, str] = {}
+        """The version id of each of those writes."""
         self._held: dict[str, _HeldDelete] = {}
         """In the order in which they were held, which is also that of their barriers."""
         self._audited: dict[str, Change] = {}
@@ -104,6 +114,17 @@ class DeleteOrder:
         """The held deletes of files that are not in the backlog, for checkpoints and the status."""
         changes = chain((held.change for held in self._held.values()), self._audited.values())
         return [change for change in changes if change.key not in self._backlog]
+
+    @property
+    def blockers(self) -> dict[str, str]:
+        """The version id of each unreadable file that a held delete waits for, by key."""
+        barriers = (held.barrier for held in self._held.values() if held.barrier < inf)
+        last_barrier = max(barriers, default=-inf)
+        return {
+            key: self._damaged_versions[key]
+            for key, page in self._damaged.items()
+            if page <= last_barrier
+        }
 
     @property
     def is_full(self) -> bool:
@@ -182,10 +203,14 @@ class DeleteOrder:
                 self._forget(key)
                 self._failures = 0
                 self._is_on_trial &= key not in permits.granted
-            if key in permits.damaged and change.order != MISSED:
-                self._damaged.setdefault(key, pages[key])
-            if key not in failures or key not in self._backlog or change.event == "deleted":
+            is_pending = key in failures and key in self._backlog and change.event != "deleted"
+            damage = permits.damaged.get(key)
+            if not is_pending or (damage and not damage.is_current):
                 self._damaged.pop(key, None)
+                self._damaged_versions.pop(key, None)
+            elif damage and change.order != MISSED:
+                self._damaged.setdefault(key, pages[key])
+                self._damaged_versions[key] = damage.version_id
             if key not in self._backlog:
                 self._writes.pop(key, None)
             elif key in failures and not self._backlog.is_refused(key):

@@ -107,8 +107,9 @@ class DeliveryStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Example keys of rejected files."""
 
     gap_ms: int = 0
-    """When the feed position last expired. Changed files were then resent, but the target may have
-    missed deletes."""
+    """When the target was last found to have possibly missed deletes. For a webhook, when the feed
+    position last expired. For a mirror, 0 once the gap is closed. Until then its state is
+    `failing` instead of `current`, even if `failing_since_ms` is 0."""
 
     has_more_refused: bool = False
     """True if more files were rejected than `refused` counts. The mirror's audit retries them."""
@@ -134,6 +135,16 @@ class DeliveryStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     omissions: tuple[str, ...] = ()
     """Kinds of metadata that some copies lack, because the target does not support them."""
+
+    gap_keys: tuple[str, ...] = ()
+    """Example keys that a mirror's target still has, although the source may have deleted them."""
+
+    waiting_deletes: int = 0
+    """Number of deletes that a mirror holds back until earlier writes are copied."""
+
+    deletes_wait_for: tuple[str, ...] = ()
+    """Examples of the unreadable files that hold those deletes back, as `KEY` or
+    `KEY (version ID)`."""
 
 
 def is_troubled(status: DeliveryStatus, now_ms: int) -> bool:

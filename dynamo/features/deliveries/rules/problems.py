@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 import attrs
 
 from dynamo.features.deliveries.rules.deliveries import GAP_WARNING_MS, DeliveryStatus
+from dynamo.features.deliveries.rules.waiting_deletes import describe_waiting_deletes
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy, Severity
 from dynamo.text.phrases import NAMES_MAX, format_count, format_names, format_seconds
 
@@ -24,7 +25,17 @@ BEHIND_S = 300.0
 REFUSED_TOLERANCE = 3
 """A target that rejects more files than this, with no success since, counts as failing."""
 
-URGENCY_ORDER = ("stopped", "holds", "fails", "waits", "unserved", "refuses", "behind", "gap")
+URGENCY_ORDER = (
+    "stopped",
+    "holds",
+    "deletes_wait",
+    "fails",
+    "waits",
+    "unserved",
+    "refuses",
+    "behind",
+    "gap",
+)
 """Problem code suffixes, most urgent first. Unlisted ones sort last."""
 
 Statuses = Sequence[DeliveryStatus]
@@ -71,7 +82,11 @@ def target_problems(
             _describe_refusals,
         ),
         "behind": (
-            lambda status: _is_in_state(status, "sending") and status.behind_s >= BEHIND_S,
+            lambda status: (
+                _is_in_state(status, "sending")
+                and status.behind_s >= BEHIND_S
+                and not status.deletes_wait_for
+            ),
             _describe_lag,
         ),
         "gap": (lambda status: is_recent(status.gap_ms, now), _describe_gap),
@@ -158,23 +173,37 @@ def _describe_refusals(statuses: Statuses, messages: TargetMessages) -> ProblemT
     examples = format_examples(
         [f"{status.bucket}/{key}" for status in statuses for key in status.refused_keys], count
     )
-    details = (
-        f"The target lacks {files}: {examples}. {statuses[0].last_error} All other files are sent."
-    )
+    details = f"The target lacks {files}: {examples}. {statuses[0].last_error}"
+    if not any(status.deletes_wait_for for status in statuses):
+        details += " All other files are sent."
     return "rejects some files", details, messages.if_refusing
 
 
 def _describe_lag(statuses: Statuses, messages: TargetMessages) -> ProblemText:
     remedy = "If the target does not catch up, check its throughput and any bandwidth limit."
-    return "is far behind", _describe_backlog(statuses), remedy
+    waits = (
+        describe_waiting_deletes(status.bucket, status.waiting_deletes, status.deletes_wait_for)
+        for status in statuses
+        if status.waiting_deletes
+    )
+    return "is far behind", " ".join([_describe_backlog(statuses), *waits]), remedy
 
 
 def _describe_gap(statuses: Statuses, messages: TargetMessages) -> ProblemText:
-    details = (
+    return "may have missed deletes", describe_missed_deletes(statuses), messages.after_gap
+
+
+def describe_missed_deletes(statuses: Statuses) -> str:
+    if paths := [f"{status.bucket}/{key}" for status in statuses for key in status.gap_keys]:
+        return (
+            "The target has files or versions that the source no longer has, such as "
+            f"{format_names(paths[:NAMES_MAX])}. The source has no record of their deletes, so the "
+            "mirror keeps them."
+        )
+    return (
         f"The target lagged beyond the change feed's retention for {format_buckets(statuses)}. It "
         "receives all existing files, but may still have files that were deleted meanwhile."
     )
-    return "may have missed deletes", details, messages.after_gap
 
 
 def format_buckets(statuses: Statuses) -> str:

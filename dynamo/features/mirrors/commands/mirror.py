@@ -22,6 +22,8 @@ from dynamo.features.deliveries.status_client import fetch_deliveries
 from dynamo.features.deliveries.status_table import (
     Json,
     format_refused,
+    format_waiting_deletes,
+    has_only_gap,
     has_only_refused,
     print_deliveries,
 )
@@ -262,13 +264,20 @@ def verify(
                     json.dumps(output) if session.as_json else explain_difference(difference)
                 )
     message = totals.format_summary(has_read=content, has_repaired=repair)
+    if repair or not totals.unresolved:
+        _recheck_warnings(client, mirrors, are_equal=not totals.unresolved)
     if totals.unresolved:
         raise Failure(message)
+    click.echo(message, err=True)
+
+
+def _recheck_warnings(client: NodeClient, mirrors: list[Json], *, are_equal: bool) -> None:
+    """Request a rescan of the mirrors whose warnings a verification may have outdated."""
     states = _read_states(client, mirrors)
     for mirror in mirrors:
-        if states.get(_delivery_key(mirror), {}).get("omissions"):
-            client.request("POST", f"{mirror_path(mirror)}/resume", body={"verified": True})
-    click.echo(message, err=True)
+        state = states.get(_delivery_key(mirror), {})
+        if state.get("gap_keys") or (are_equal and (state.get("omissions") or state.get("gap_ms"))):
+            client.request("POST", f"{mirror_path(mirror)}/resume", body={"verified": are_equal})
 
 
 @command.command("wait")
@@ -316,6 +325,10 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
                 )
             bar.show(reason)
             timing.sleep(POLL_INTERVAL_S)
+    for mirror in mirrors:
+        if has_only_gap(state := states[_delivery_key(mirror)]):
+            message = f"{_format_subject(mirror)} may have missed deletes. {state['last_error']}"
+            raise Failure(escape_control_chars(message))
     message = _describe_completion(states.values(), samples)
     click.echo(escape_control_chars(message) if mirrors else "All mirrors are disabled.", err=True)
 
@@ -371,9 +384,13 @@ def _describe_target_only(mirror: Json, differences: list[Json]) -> str:
     )
 
 
+def _format_subject(mirror: Json) -> str:
+    return f"The mirror of {mirror['bucket']} to {mirror['url']}"
+
+
 def _wait_reason(mirror: Json, state: Json | None) -> str:
     """Describe a mirror's pending work, or return "". Raise `Failure` if it needs an operator."""
-    subject = f"The mirror of {mirror['bucket']} to {mirror['url']}"
+    subject = _format_subject(mirror)
     if state is None or state["state"] in ("unknown", "unserved"):
         return f"{subject} is not running."
     if state.get("held") and not state["failing_since_ms"]:
@@ -382,12 +399,26 @@ def _wait_reason(mirror: Json, state: Json | None) -> str:
         count, examples = format_refused(state)
         message = f"{subject} cannot copy {count}: {examples}. {state['last_error']}"
         raise Failure(escape_control_chars(message))
+    if _is_blocked_by_damage(state):
+        raise Failure(
+            escape_control_chars(f"{subject} is blocked. {format_waiting_deletes(state)}")
+        )
+    if has_only_gap(state):
+        return ""
     if state["state"] == "failing":
         return f"{subject} is failing: {state['last_error']}"
     if state["state"] == "sending" and not (state["waiting"] or state["has_more"]):
         return f"{subject} is comparing source and target."
     file_count = "at least " * state["has_more"] + format_count(state["waiting"], "file")
     return "" if state["state"] == "current" else f"{subject} has {file_count} to copy."
+
+
+def _is_blocked_by_damage(state: Json) -> bool:
+    """Return True if deletes wait for unreadable files, and little else is left to send."""
+    if not state.get("deletes_wait_for") or state["has_more"]:
+        return False
+    stuck_count = state["waiting_deletes"] + max(state["refused"], len(state["deletes_wait_for"]))
+    return bool(state["waiting"] <= stuck_count)
 
 
 def _read_mirrors(client: NodeClient, bucket: str) -> list[Json]:

@@ -6,13 +6,22 @@ unknown to the source (see `last_copies`).
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable
+
 import msgspec
 from msgspec.structs import replace
 
+from dynamo.features.deliveries.rules.deliveries import EXAMPLE_KEYS_MAX
 from dynamo.features.mirrors.rules.last_copies import BlindSpot, Risk
 
 HELD_MAX = 1000
 """Maximum conflicting keys stored. Each audit round rediscovers the rest."""
+
+LATE_SHARE = 0.75
+"""A mirror is late if it has not been on time for this share of the tombstones' retention."""
+
+ON_TIME_SHARE = 0.1
+"""A mirror is on time if it lags by less than this share. That is also recorded only this often."""
 
 
 class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
@@ -48,6 +57,15 @@ class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
     omissions: tuple[str, ...] = ()
     """Kinds of metadata that were omitted from some copies."""
 
+    on_time_ms: int = 0
+    """When the mirror last had no old change to send, and no missed delete to look for."""
+
+    gap_keys: tuple[str, ...] = ()
+    """The first files whose deletes may have been missed. Each audit round rediscovers the rest."""
+
+    gap_ms: int = 0
+    """When a late two-way mirror last caught up. Its target may have sent deleted files back."""
+
     cursor: str = ""
     """The key after which the audit continues."""
 
@@ -56,6 +74,25 @@ class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
         """True if the source has lost files, which suspends overwrites and deletes on the
         target."""
         return "lost" in self.held.values()
+
+    def is_late(self, now_ms: int, keep_s: float) -> bool:
+        """Return True if a delete may have waited for longer than its tombstone is kept."""
+        return now_ms - self.on_time_ms > LATE_SHARE * keep_s * 1000
+
+    def record_lag(self, lag_s: float, now_ms: int, keep_s: float) -> bool:
+        """Advance `on_time_ms` if it is due, and return True. Only an audit round ends lateness."""
+        limit_s = ON_TIME_SHARE * keep_s
+        is_on_time = lag_s < limit_s and not self.is_stopped and not self.is_late(now_ms, keep_s)
+        is_due = is_on_time and now_ms - self.on_time_ms > limit_s * 1000
+        if is_due:
+            self.on_time_ms = now_ms
+        return is_due
+
+    def add_gaps(self, keys: Iterable[str]) -> None:
+        self.gap_keys = tuple(sorted({*self.gap_keys, *keys})[:EXAMPLE_KEYS_MAX])
+
+    def close_gaps(self, keys: Collection[str]) -> None:
+        self.gap_keys = tuple(key for key in self.gap_keys if key not in keys)
 
     def record_conflict(self, key: str, risk: Risk) -> None:
         """Record a file's conflict, or clear it if `risk` is empty."""

@@ -27,11 +27,12 @@ Risk = Literal["", "lost", "foreign"]
 Deletes = Literal["all", "markers", "none"]
 """Which deletes are replicated. With `markers`, the target keeps deleted versions."""
 
-Ruling = Literal["go", "hold", "wait", "kept", "extra"]
+Ruling = Literal["go", "hold", "wait", "kept", "extra", "gap"]
 """What to do with a target copy that differs from the source.
 
 `go`: overwrite or delete it. `hold`: it may be the last copy. `wait`: the mirror is stopped.
 `kept`: such deletes are not replicated. `extra`: no source delete applies to it.
+`gap`: the source may have deleted it, but no tombstone is left to prove that.
 """
 
 
@@ -126,6 +127,9 @@ class OverwriteGuard:
 
     is_stopped: bool = False
 
+    was_late: bool = False
+    """True if the mirror has lagged for so long that any delete may have lost its tombstone."""
+
     released_ms: int = 0
     """An operator has allowed overwriting the target copies that existed at this time."""
 
@@ -190,7 +194,8 @@ class OverwriteGuard:
             if self.deletes == "none" or (self.deletes == "markers" and not copy.is_marker):
                 return "kept", risk
             if not (is_requested or self._is_delete_due(copy, source)):
-                return "extra", risk
+                is_gap = not risk and self._may_have_missed_delete(copy, source)
+                return "gap" if is_gap else "extra", risk
         if risk:
             return "hold", risk
         is_harmless = copy.is_marker or (bool(copy.etag) and copy.etag == source.etag)
@@ -199,9 +204,19 @@ class OverwriteGuard:
     def _is_delete_due(self, copy: TargetCopy, source: SourceRecordSummary) -> bool:
         if source.stamp is None:
             return False
-        since_ms = self.deletes_since_ms
-        is_new_copy = copy.is_ours and copy.arrived_ms - self.offset_ms >= since_ms
-        return wall_ms_of(source.stamp) >= since_ms or source.is_reported or is_new_copy
+        is_new_delete = wall_ms_of(source.stamp) >= self.deletes_since_ms or source.is_reported
+        return is_new_delete or self._is_new_copy(copy)
+
+    def _may_have_missed_delete(self, copy: TargetCopy, source: SourceRecordSummary) -> bool:
+        # In a two-way setup, the target's own files may be on their way to the source.
+        if source.stamp is not None or (self.is_two_way and not copy.is_ours):
+            return False
+        # An older copy may have been kept on purpose, so it counts only after a long lag.
+        return self._is_new_copy(copy) or self.was_late
+
+    def _is_new_copy(self, copy: TargetCopy) -> bool:
+        """Return True if this mirror sent the copy under its current rule for deletes."""
+        return copy.is_ours and copy.arrived_ms - self.offset_ms >= self.deletes_since_ms
 
     def written_at_ms(self, copy: TargetCopy) -> int:
         """Return when a target copy's content was written, by the source's clock."""

@@ -10,12 +10,14 @@ from dynamo.features.deliveries.rules.problems import (
     ProblemText,
     Statuses,
     TargetMessages,
+    describe_missed_deletes,
     format_buckets,
     format_examples,
     is_recent,
     problems_per_target,
     target_problems,
 )
+from dynamo.features.deliveries.rules.waiting_deletes import DAMAGE_REMEDY, describe_waiting_deletes
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.phrases import format_count
 
@@ -25,7 +27,8 @@ _MESSAGES = TargetMessages(
     if_unserved="Add the remote again with `dynamo remote add`, or remove the mirror with "
     "`dynamo mirror rm`.",
     if_refusing="Fix the cause, then run `dynamo mirror resume BUCKET` to retry the files now.",
-    after_gap="Compare both sides with `dynamo mirror verify`.",
+    after_gap="List the differences with `dynamo mirror verify BUCKET`. If those files were "
+    "deleted on purpose, run it again with --repair, which deletes them on the target.",
 )
 
 
@@ -33,6 +36,8 @@ def mirror_problems(deliveries: Statuses, now: float) -> Iterator[Problem]:
     """Yield the health problems of all mirrors. `now` is in Unix seconds."""
     mirrors = [delivery for delivery in deliveries if delivery.kind == "copy"]
     yield from (_conflict_problem(mirror) for mirror in mirrors if mirror.held)
+    blocked_mirrors = (mirror for mirror in mirrors if mirror.deletes_wait_for)
+    yield from problems_per_target(blocked_mirrors, "deletes_wait", _describe_damage, _MESSAGES)
     yield from target_problems(mirrors, now, _MESSAGES)
     lossy_mirrors = (mirror for mirror in mirrors if is_recent(mirror.missed_ms, now))
     yield from problems_per_target(lossy_mirrors, "lost_copies", _describe_lost_copies, _MESSAGES)
@@ -57,6 +62,20 @@ def _conflict_problem(delivery: DeliveryStatus) -> Problem:
             Remedy("Or discard the target's copies, after confirmation.", f"{command} --overwrite"),
         ),
     )
+
+
+def _describe_damage(deliveries: Statuses, messages: TargetMessages) -> ProblemText:
+    details = " ".join(
+        describe_waiting_deletes(each.bucket, each.waiting_deletes, each.deletes_wait_for)
+        for each in deliveries
+    )
+    return "holds deletes back, because the source cannot read a file", details, DAMAGE_REMEDY
+
+
+def describe_gap(status: DeliveryStatus) -> str:
+    """Explain to the operator that a mirror may have missed deletes, and what to do."""
+    remedy = _MESSAGES.after_gap.replace("BUCKET", shlex.join([status.bucket, status.mirror]))
+    return f"{describe_missed_deletes([status])} {remedy}"
 
 
 def _describe_lost_copies(deliveries: Statuses, messages: TargetMessages) -> ProblemText:
