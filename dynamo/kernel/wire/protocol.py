@@ -139,7 +139,10 @@ RELEASE_0_12 = 13
 COPIES_BEFORE_REPAIR = RELEASE_0_12  # Every member accepts the cursors of a repair's first pass.
 RESTORED_SNAPSHOTS = RELEASE_0_12  # Buckets record the last snapshot that was restored into them.
 
-SPEAKS = (FIRST_RELEASE, RELEASE_0_12)
+# Release 0.13.0.
+RELEASE_0_13 = 14
+
+SPEAKS = (FIRST_RELEASE, RELEASE_0_13)
 """The oldest and newest protocol version that this release supports."""
 
 _VERSION_PATTERN = re.compile(rb"v(\d{1,9});")
