@@ -348,16 +348,18 @@ class MirrorSender:
 
     def track_lag(self, status: DeliveryStatus) -> None:
         """Start a search for missed deletes when the mirror has caught up after a long lag."""
+        replicator = self.replicator
         findings = self._findings
         if not self._is_open:
             return
-        now_ms = self.replicator.coordinator.wall_ms()
-        if findings.record_lag(status.behind_s, now_ms, self.replicator.keep_s):
+        now_ms = replicator.coordinator.wall_ms()
+        if findings.record_lag(status.behind_s, now_ms, replicator.keep_s):
             self.audit_at = -inf  # The audit step saves the findings.
         if not self._is_late or status.waiting or findings.is_stopped:
             return
-        may_get_files_back = self.replicator.is_two_way and self.replicator.mirror.deletes != "none"
-        if may_get_files_back and findings.gap_ms <= findings.on_time_ms:
+        may_get_files_back = replicator.is_two_way and replicator.mirror.deletes != "none"
+        has_sent_late = findings.is_late(status.last_success_ms, replicator.keep_s)
+        if may_get_files_back and has_sent_late and findings.gap_ms <= findings.on_time_ms:
             findings.gap_ms = now_ms
             self.audit_at = -inf
         if not (self._is_seeking_gaps or findings.gap_keys):

@@ -264,6 +264,18 @@ def test_copies_that_were_kept_on_purpose_are_no_gap(protocol):
     assert (here.deliveries()[0]["gap_ms"], list_keys(there)) == (0, ["a"])
 
 
+def test_a_two_way_mirror_with_nothing_to_send_has_no_gap_after_a_long_pause():
+    here, there = make_sites(1, 1)
+    here.put("a")
+    here.mirror_to(there)
+    there.mirror_to(here)
+    settle(here, there)
+    here.cluster.wall.jump(9 * 86400)
+    here.cluster.pass_time(8)
+    settle(here, there)
+    assert [site.deliveries()[0]["gap_ms"] for site in (here, there)] == [0, 0]
+
+
 @pytest.fixture
 def small_pages(monkeypatch):
     for module in ("s3_client.listing", "paired_listing"):
