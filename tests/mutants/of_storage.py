@@ -169,4 +169,16 @@ MUTANTS = (
             ),
         ),
     ),
+    Mutant(
+        "compaction-keeps-old-record",
+        "A compaction does not copy a record again that has changed since it was copied.",
+        ("I1",),
+        (
+            Edit(
+                "dynamo.features.compaction.copier:RowCopier._copy_changed_rows",
+                "< self._position",
+                '< self._position and table != "records"',
+            ),
+        ),
+    ),
 )

@@ -1,5 +1,8 @@
 """Stories of writes that are concurrent, repeated or late. Of five nodes, a, b and c are owners."""
 
+from unittest.mock import patch
+
+from dynamo.features.compaction import copier
 from dynamo.kernel.wire.peer_messages import Merge, Reserve
 from dynamo.sim.clients import requests
 from dynamo.sim.shell import BUCKET
@@ -207,3 +210,18 @@ def the_upload_of_an_equal_file_fails(s, a):
     s.write(a, LARGE, key="twin")
     s.run(1)
     expect(s.read(a), [LARGE])
+
+
+@shows("compaction-keeps-old-record", size=1)
+def a_file_is_overwritten_during_a_compaction(s, a):
+    s.put("k", "1")
+    context = s.get("k").context
+    node = s.world.node(a)
+    s.drive(a).leave_free_pages()
+    with patch.object(copier, "BATCH_BYTES", 1):
+        s.until(lambda: node.background.runner.status("compaction").done)
+        s.put("k", "2", context=context)
+        s.until(lambda: node.kernel.storage.engine.bytes_used() < 1 << 20)
+    s.kill(a)
+    s.up(a)
+    expect(s.read(a), ["2"])
