@@ -77,7 +77,7 @@ class CompactionProblems:
                 f" {self._store_dir / SPARE_FOLDER} has {format_size(usage.spare_free_bytes)} for "
                 "it on another disk."
             )
-        remedies = [_suggest_freeing(usage.needed_bytes - usage.available_bytes)]
+        remedies = [_suggest_freeing(usage)]
         if usage.spare_contents and not usage.fits_spare:
             remedies.append(
                 Remedy(
@@ -137,7 +137,8 @@ class CompactionProblems:
             and not self._task.is_copying
             and usage.needed_bytes > usage.free_bytes
         ):
-            remedies.append(_suggest_freeing(usage.needed_bytes - usage.free_bytes))
+            size = format_size(usage.needed_bytes - usage.free_bytes)
+            remedies.append(Remedy(f"Free {size} on the disk of {self._store_dir}, or enlarge it."))
         place = self._engine.spare_file or self._store_dir / SPARE_FOLDER
         # The hold for snapshots recognizes this problem by its code and severity.
         return Problem(
@@ -178,7 +179,8 @@ class CompactionProblems:
         )
 
 
-def _suggest_freeing(missing_bytes: int) -> Remedy:
+def _suggest_freeing(usage: Usage) -> Remedy:
+    missing_bytes = usage.needed_bytes - usage.available_bytes
     return Remedy(
         f"Free {format_size(missing_bytes)} on the database's disk, delete as many bytes of small "
         "files, or enlarge that disk."

@@ -39,6 +39,7 @@ class CopyRun:
     async def replace_file(self, size: int) -> bool:
         """Return False if the operator has interrupted the copy. Raises `DynamoError`."""
         storage = self._kernel.storage
+        await self._check_space(size)  # Uploads may have arrived since the route was chosen.
         copier = self.copier = await self._between_commits(
             partial(
                 RowCopier,
@@ -99,11 +100,11 @@ class CopyRun:
             raise
         await pause
 
-    async def _check_space(self) -> None:
+    async def _check_space(self, new_bytes: int = 0) -> None:
         if self.route is Route.OPTIONAL:
             storage = self._kernel.storage
             free_bytes = await storage.disk.preloader.run(storage.engine.measure_free_bytes)
-            if must_give_way(free_bytes, RESERVE_BYTES):
+            if must_give_way(free_bytes - new_bytes, RESERVE_BYTES):
                 raise GaveWay
 
     async def _between_commits(self, call: Callable[[], T]) -> T:

@@ -9,6 +9,7 @@ import pytest
 
 from dynamo.errors import StorageFault
 from dynamo.features.compaction.copier import RowCopier
+from dynamo.features.multicore import directories
 from dynamo.kernel.storage.disk import lmdb_copy, volatile_places
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from tests.support.compaction import STORE_FILES, compact, read_all, read_directory, write
@@ -167,6 +168,13 @@ def test_a_corrupt_record_deletes_nothing(record, engine, store, spare):
     engine.close()
     (store / "spare-copies").write_text(record.replace("SPARE", str(spare)))
     assert (review(store), os.listdir(spare / "other")) == ((), ["unfinished"])
+
+
+def test_deleting_the_directory_of_a_process_leaves_its_spare_alone(engine, store, spare):
+    (spare / "of another node").touch()
+    engine.close()
+    directories.delete(store.parent)
+    assert (store.exists(), os.listdir(spare)) == (False, ["of another node"])
 
 
 def test_a_spare_directory_on_the_same_disk_adds_no_space(engine, spare):

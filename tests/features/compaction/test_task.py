@@ -218,6 +218,14 @@ def test_an_optional_copy_gives_way_at_once_and_does_not_start_again(store, monk
     store.cluster.until(lambda: not store.problems(), "n1 compacts", 10)
 
 
+def test_no_copy_begins_if_uploads_have_taken_its_space_since_the_measurement(store, monkeypatch):
+    disk = Disk(store, "n1", monkeypatch, capacity=600)
+    monkeypatch.setattr(disk.engine, "measure_free_bytes", lambda: RESERVE_BYTES + 520 * MIB)
+    store.cluster.pass_time(25)
+    assert disk.attempts == []
+    assert "Uploads needed" in store.problems()[0]["means"]
+
+
 def test_a_hurried_compaction_that_fails_leaves_a_log_line_and_a_problem(
     store, monkeypatch, messages
 ):

@@ -13,7 +13,8 @@ from msgspec.structs import replace
 
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 
-_RESTART = re.compile(r"(?<![\w/.-])(restarts?|stop)(?![\w/-])", re.IGNORECASE)
+_RESTART = re.compile(r"(?<![\w/.-])(restarts?|stop|dynamo disk add)(?![\w/-])", re.IGNORECASE)
+"""A node restarts for its first added disk."""
 
 
 def remove_restart_advice(problem: Problem) -> Problem:
