@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.cli.setup.unit import _quote_for_systemd
+from dynamo.cli.setup.unit import quote_for_systemd
 from tests.support.scripted_node import ScriptedNode, run_command
 
 PATIENT = """
@@ -59,7 +59,7 @@ def test_the_unit_keeps_trying_after_a_failed_start() -> None:
     [("/a/b", "/a/b"), ("/a b", '"/a b"'), ("/50%$x", "/50%%$$x"), ('/a"b\\c', '"/a\\"b\\\\c"')],
 )
 def test_paths_in_the_unit_are_quoted(path: str, word: str) -> None:
-    assert _quote_for_systemd(path) == word
+    assert quote_for_systemd(path) == word
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])

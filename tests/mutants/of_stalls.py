@@ -33,7 +33,7 @@ def _next_write_is_kept(*, stops: bool) -> bool:
     cluster.wait(node.kernel.replica.reserver.persist_crash_marker())
     sync = HangingSync(cluster)
     cluster.put("n1", "key", b"first")
-    node.records.committer._queue.clear()  # Its own copy is refused too.
+    node.records.committer.queue.clear()  # Its own copy is refused too.
     sync.fail()
     if stops:
         cluster.wait(node.kernel.replica.reserver.close())

@@ -3,7 +3,7 @@
 import attrs
 
 from dynamo.features.disks.status_table import print_disks
-from dynamo.features.secret_rotation.command import _explain_completion
+from dynamo.features.secret_rotation.command import explain_completion
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.ops.problems.rules.snapshot import PeerSnapshot
 from tests.ops.test_problems import WELL, found
@@ -61,8 +61,8 @@ def test_a_missing_disk_is_shown_as_evicted(capsys):
 
 def test_a_rotation_claims_no_lockout_where_certificates_admit_the_nodes():
     state = {"configured": [], "without": ["n4"], "next_ca": None}
-    assert "Before n4 can rejoin" in _explain_completion(state)
-    assert "NOT lock out n4" in _explain_completion(state | {"has_own_ca": True})
+    assert "Before n4 can rejoin" in explain_completion(state)
+    assert "NOT lock out n4" in explain_completion(state | {"has_own_ca": True})
 
 
 def test_a_lone_node_blames_the_certificate_or_the_secret_of_its_seeds():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from typing import Any
+from unittest.mock import patch
 
 from twisted.internet.defer import Deferred
 
@@ -16,14 +17,16 @@ class HangingSync:
     """Lets the next commit of n1 run its jobs, and then wait for a sync that the test ends."""
 
     def __init__(self, cluster: TestCluster) -> None:
-        self._committer = committer = cluster.nodes["n1"].records.committer
-        self._run, committer._run = committer._run, self._hang
-        self._engine, self._synced = committer._engine, Deferred[Any]()
+        records = cluster.nodes["n1"].records
+        self._committer, self._engine = records.committer, records.engine
+        self._run = self._committer.replace_executor(self._hang)
+        self._commit = records.engine.commit
+        self._synced = Deferred[Any]()
 
     def _hang(self, commit: Callable[[], Any]) -> Deferred[Any]:
-        self._committer._run, self._committer._engine = self._run, self
-        commit()
-        self._committer._engine = self._engine
+        self._committer.replace_executor(self._run)
+        with patch.object(self._engine, "commit", self.commit):
+            commit()
         return self._synced
 
     def commit(self, jobs: Sequence[Job]) -> None:
@@ -32,7 +35,7 @@ class HangingSync:
                 job(txn)
             raise StorageFault("The sync has not ended.")
 
-        self._engine.commit([run_and_undo])
+        self._commit([run_and_undo])
 
     def fail(self) -> None:
         self._synced.errback(StorageFault("The disk has given up."))

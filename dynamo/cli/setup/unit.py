@@ -157,7 +157,7 @@ def command(conf: str, processes: str | None) -> None:
         twistd=quote(twistd),
         conf=conf,
         data_dir=quote_path(paths.data_dir),
-        command=" ".join(map(_quote_for_systemd, (twistd, *list_twistd_arguments(conf)))),
+        command=" ".join(map(quote_for_systemd, (twistd, *list_twistd_arguments(conf)))),
         processes=f"Environment=DYNAMO_NODE_PROCESSES={processes}\n" if processes else "",
         user=STATIC_USER if is_static else DYNAMIC_USER,
         writable_paths="".join(
@@ -240,6 +240,6 @@ def _find_static_user() -> ServiceUser | None:
     return ServiceUser(USER, entry.pw_uid, tuple(os.getgrouplist(USER, entry.pw_gid)))
 
 
-def _quote_for_systemd(word: str) -> str:
+def quote_for_systemd(word: str) -> str:
     """Quote a word of a command line, in which systemd also expands variables."""
     return quote_path(word.replace("$", "$$"))

@@ -67,7 +67,7 @@ def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool
             raise Failure(_explain_wait(state))
         session.timing.sleep(POLL_S)
         response = client.request("GET", "/v1/secret")
-    session.report_result(response, _explain_completion(state))
+    session.report_result(response, explain_completion(state))
     if state["without"] and not state.get("is_withheld"):
         raise Failure(
             f"{escape_control_chars(render_names(state['without']))} may have the new secret, "
@@ -89,7 +89,7 @@ def _explain_wait(state: Json) -> str:
     )
 
 
-def _explain_completion(state: Json) -> str:
+def explain_completion(state: Json) -> str:
     lines = [
         "The cluster has a new secret. It is in secrets/cluster in the data directory of each "
         "node. Make a copy, and keep the old secret too: earlier snapshots of disks need it."

@@ -71,7 +71,7 @@ class PagePacker(Task):
         # Read the pages in another thread, so that the commit finds them cached.
         sparse_runs, stop = await preloader.call(partial(self._find_sparse_runs, self._cursor))
         if sparse_runs:
-            await committer.submit(lambda txn: _reinsert(txn, sparse_runs))
+            await committer.submit(lambda txn: reinsert(txn, sparse_runs))
             self.pages_rewritten += PAGES_AT_ONCE * len(sparse_runs)
         self._cursor = stop or None
         if self._cursor is None:
@@ -92,7 +92,7 @@ class PagePacker(Task):
         return sparse_runs, cursor
 
 
-def _reinsert(txn: Transaction, runs: list[tuple[bytes, bytes]]) -> None:
+def reinsert(txn: Transaction, runs: list[tuple[bytes, bytes]]) -> None:
     """Delete the rows in each key range and reinsert them in order.
 
     Deletion runs backwards: LMDB refills an emptying page from its predecessor, so the remaining

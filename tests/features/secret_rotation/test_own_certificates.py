@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from dynamo.features.secret_rotation.command import _explain_completion
+from dynamo.features.secret_rotation.command import explain_completion
 from dynamo.features.secret_rotation.rules import DROP
 from dynamo.http.certificates import BadCertificate, read_cert_and_key
 from dynamo.kernel.peers.member_tls import make_mutual_tls_context
@@ -65,7 +65,7 @@ class CertifiedCluster(Rotating):
 def test_an_excluded_node_stays_out_and_its_replacement_joins(tmp_path, monkeypatch):
     cluster = CertifiedCluster(tmp_path, monkeypatch, {"n1": 2})
     cluster.exclude_n3()
-    assert "Before n3 can rejoin" in _explain_completion(cluster.ask("/v1/secret"))
+    assert "Before n3 can rejoin" in explain_completion(cluster.ask("/v1/secret"))
     assert "excluded_nodes" in cluster.list_obstacles()
     cluster.restart("n1")
     cluster.start("n3")
@@ -128,7 +128,7 @@ def test_proofs_begin_only_with_an_exclusion_that_all_members_support(tmp_path, 
     versions = {"n1": RELEASE_0_8, "n2": RELEASE_0_9, "n3": RELEASE_0_8}
     monkeypatch.setattr(cluster.world.node("n2").view.protocol, "version_of", versions.get)
     assert not cluster.exclude_n3().startswith(PROOF_PREFIX)
-    message = _explain_completion(cluster.ask("/v1/secret", at="n2"))
+    message = explain_completion(cluster.ask("/v1/secret", at="n2"))
     assert "NOT lock out n3" in message
     assert "0.9.0 or later runs on n1." in message
     assert "excluded_nodes" not in cluster.list_obstacles()

@@ -54,7 +54,7 @@ def test_a_write_that_fails_over_from_a_late_commit_is_no_disk_error(cluster: Te
     """The commit thread may lack a CPU, or be completing a huge multipart upload."""
     node = cluster.nodes["n1"]
     disk = node.kernel.storage.disk
-    node.records.committer._run = disk.health.watch("store", disk.run)
+    node.records.committer.replace_executor(disk.health.watch("store", disk.run))
     node.drive.hangs = True
     cluster.put("n1", "key", b"body")
     wake(cluster)
@@ -76,7 +76,7 @@ def test_a_dot_that_was_sent_and_never_reached_the_disk_is_not_used_again(
     sync = HangingSync(cluster)
     cluster.put("n1", "key", b"first")
     assert cluster.nodes["n2"].held("key").context == {"n1": 1}
-    cluster.nodes["n1"].records.committer._queue.clear()  # Its own copy is refused too.
+    cluster.nodes["n1"].records.committer.queue.clear()  # Its own copy is refused too.
     if end == "crash and fault":
         monkeypatch.setattr(actor_epochs, "resume_actor_epoch", refuse)
     elif end != "crash":

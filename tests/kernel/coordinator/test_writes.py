@@ -177,14 +177,13 @@ def test_a_write_reaches_all_owners_though_its_client_disconnects() -> None:
     a, b, c = names_of(cluster)
     disk: list[Callable[[], object]] = []
     node = cluster.nodes[a]
-    run = node.committer._run
 
     def slow(call: Callable[[], Any]) -> Deferred[Any]:
         done: Deferred[Any] = Deferred()
         disk.append(lambda: run(call).chainDeferred(done))
         return done
 
-    node.committer._run = slow
+    run = node.committer.replace_executor(slow)
     waiting = Deferred.fromCoroutine(cluster.put_later(a, "k", b"x"))
     cluster.pass_time(0.1)
     waiting.addErrback(lambda f: f.trap(CancelledError) and None)

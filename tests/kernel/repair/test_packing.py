@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 from twisted.internet.defer import Deferred
 
-from dynamo.kernel.repair.packing import PagePacker, _reinsert
+from dynamo.kernel.repair.packing import PagePacker, reinsert
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records.record_store import RecordStore
 from tests.support.disk import BUCKET_ID, build_records, now, record
@@ -110,5 +110,5 @@ def test_hurrying_compacts_a_cached_table_that_has_hardly_grown(records, monkeyp
 
 def test_a_run_with_a_misread_row_is_not_rewritten() -> None:
     txn = Mock(scan=lambda *_: [(BUCKET_ID + b"k", b"misread")])
-    _reinsert(txn, [(b"", b"")])
+    reinsert(txn, [(b"", b"")])
     assert not txn.mock_calls

@@ -72,7 +72,7 @@ class Counted:
 
     def begin_to_flush(self) -> None:
         """Run the maintenance until a flush has written its first rows."""
-        while not self.census._is_flushing:
+        while not self.census.is_flushing:
             self.step()
         self.step()
         self.step()
@@ -149,7 +149,7 @@ def slow(counted: Counted) -> list[Any]:
         waiting.append(lambda: done.callback(call()))
         return done
 
-    counted.records.committer._run = run
+    counted.records.committer.replace_executor(run)
     return waiting
 
 
@@ -221,7 +221,7 @@ def test_a_key_that_changes_during_a_flush_stays_pending() -> None:
     for number, key in enumerate(KEYS, 100):
         counted.work(number, "replace", key, "")
     counted.check()
-    while counted.census._is_flushing:
+    while counted.census.is_flushing:
         counted.step()
     assert counted.rows("changes") == len(KEYS)
     crashed = Counted(counted)
@@ -233,7 +233,7 @@ def test_a_write_that_is_committed_during_a_flush_stays_pending() -> None:
     counted = Counted()
     counted.settle()
     counted.work(1, "put", b"k", "")
-    while not counted.census._is_flushing:
+    while not counted.census.is_flushing:
         counted.step()
     counted.step()
     waiting = slow(counted)
@@ -385,7 +385,7 @@ def test_a_change_during_a_flush_leaves_no_row_behind() -> None:
     """The flush writes the newer entry, and another one deletes the row that names it."""
     counted = Counted()
     counted.work(0, "put", b"k", "")
-    while not counted.census._is_flushing:
+    while not counted.census.is_flushing:
         counted.step()
     counted.step()
     counted.work(1, "put", b"k", "")

@@ -389,7 +389,7 @@ def test_a_failed_job_changes_neither_totals_nor_the_key_index() -> None:
         put_record(txn, effects, RECORDS, BUCKET_ID, b"m", EMPTY, record("3"))
         raise RuntimeError("after it has written")
 
-    records.committer._run = hold
+    records.committer.replace_executor(hold)
     alone = records.merge(BUCKET_ID, b"first", record("0"))
     full = records.store_client_write(
         BUCKET_ID, b"l", draft("2", bytes(5000)), actor="me", stamp=2, context=None

@@ -73,7 +73,7 @@ class GroupCommitter:
     """A job appended to every commit. Its result is discarded."""
 
     _state: CommitState = attrs.field(default=CommitState.IDLE, init=False)
-    _queue: deque[QueuedJob] = attrs.field(factory=deque, init=False)
+    queue: deque[QueuedJob] = attrs.field(factory=deque, init=False)
     _closed: Deferred[None] | None = attrs.field(default=None, init=False)
 
     @property
@@ -83,12 +83,12 @@ class GroupCommitter:
     @property
     def is_idle(self) -> bool:
         """True if no job is queued, running or awaiting delivery of its result."""
-        return not self._queue and self._state is not CommitState.COMMITTING
+        return not self.queue and self._state is not CommitState.COMMITTING
 
     @property
     def is_overflowing(self) -> bool:
         """True if more jobs wait than one commit can take."""
-        return len(self._queue) > self._jobs_max
+        return len(self.queue) > self._jobs_max
 
     def submit(self, job: Job, settle: Settle | None = None, writes: int = 1) -> Deferred[Any]:
         """Queue a job. The Deferred fires with its result or exception after the commit.
@@ -98,18 +98,23 @@ class GroupCommitter:
         """
         if self._closed is not None:
             return fail(NotReady("This node is stopping."))
-        if len(self._queue) >= self._queue_max:
+        if len(self.queue) >= self._queue_max:
             return fail(Overloaded("commit queue"))
         if self._state is CommitState.COMMITTING and self._is_hanging():
             if self._check_disk_blocked():
                 return fail(StorageFault(UNRESPONSIVE_MESSAGE))
             return fail(Overloaded("commit queue"))
         deferred: Deferred[Any] = Deferred()
-        self._queue.append((job, deferred, settle, writes))
+        self.queue.append((job, deferred, settle, writes))
         if self._state is CommitState.IDLE:
             self._state = CommitState.SCHEDULED
             self._call_soon(self._start)
         return deferred
+
+    def replace_executor(self, run: Executor) -> Executor:
+        """Run later commits with `run`, and return the executor that ran them so far."""
+        previous, self._run = self._run, run
+        return previous
 
     def between_commits(self, call: Callable[[], T]) -> Deferred[T]:
         """Run a blocking call on the commit thread, outside any transaction."""
@@ -130,13 +135,13 @@ class GroupCommitter:
 
     async def _commit_queued(self) -> None:
         running_commit = None
-        while running_commit or self._queue:
+        while running_commit or self.queue:
             batch, commit = running_commit or self._begin_commit()
             outcomes = await commit
             self.commits += 1
             pause = self._begin_pause(sum([writes for _, _, _, writes in batch]))
             # Start the next commit before delivering results, to keep the disk busy.
-            running_commit = self._begin_commit() if self._queue and pause is None else None
+            running_commit = self._begin_commit() if self.queue and pause is None else None
             _deliver_outcomes(batch, outcomes)
             self._on_commit(len(batch))
             if pause is not None:
@@ -149,7 +154,7 @@ class GroupCommitter:
 
     def _begin_commit(self) -> tuple[list[QueuedJob], Deferred[list[Any]]]:
         self._state = CommitState.COMMITTING
-        batch = [self._queue.popleft() for _ in range(min(len(self._queue), self._jobs_max))]
+        batch = [self.queue.popleft() for _ in range(min(len(self.queue), self._jobs_max))]
         jobs = [job for job, _, _, _ in batch]
         if self.last_job is not None:
             jobs.append(self.last_job)
