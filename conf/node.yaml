@@ -49,7 +49,7 @@ advertise:                 # set these if others reach this node at another addr
                            # always work. A request for any other host name gets status 421.
 
 http:
-  trusted_proxies: []      # IP addresses or networks of load balancers, e.g. [192.0.2.5, 10.0.1.0/24].
+  trusted_proxies: []      # IP addresses or networks of load balancers only, e.g. [192.0.2.5].
                            # Their X-Forwarded-* headers identify the client for policies and the
                            # audit log (docs/guides/load-balancers.md)
 

@@ -23,6 +23,9 @@ from dynamo.http.request_head import is_valid_host
 HOPS_MAX = 32
 """Maximum number of `X-Forwarded-For` entries that are read."""
 
+BUFFERED_S_MAX = 24 * 3600
+"""The longest delay that is believed. It is enough for 5 GiB at 0.5 Mbit/s."""
+
 PROXY_HEADERS = frozenset((b"forwarded", b"via", b"x-forwarded-for", b"x-real-ip"))
 """Headers which show that a request was forwarded, whether or not its proxy is trusted."""
 
@@ -101,7 +104,8 @@ def _outermost_trusted_entry(entries: list[str], hops: int) -> str:
 
 def _parse_age(text: str) -> float:
     match = _AGE.fullmatch(text)
-    return float(match[1]) / (1000 if match[2] else 1) if match else 0.0
+    age_s = float(match[1]) / (1000 if match[2] else 1) if match else 0.0
+    return min(age_s, BUFFERED_S_MAX)
 
 
 def _format_origin(is_secure: bool, host: str) -> str:

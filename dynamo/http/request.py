@@ -196,11 +196,16 @@ class Request(WebRequest):
             arguments.setdefault(name, []).append(value)
         return arguments
 
+    @cached_property
+    def is_upload(self) -> bool:
+        """True if the body is a file or a part of one. A route with several operations sets it."""
+        return self.description.balancing == "stream"
+
     @property
     def age_s(self) -> float:
-        """The time since the request began, here or at a trusted proxy that buffered its body."""
+        """The time since the request began here, or an upload at the proxy that buffered it."""
         may_be_buffered = self.head.length != 0 and b"x-forwarded-for" in self._received_fields
-        proxy_s = self.source.buffered_s if may_be_buffered else 0.0
+        proxy_s = self.source.buffered_s if may_be_buffered and self.is_upload else 0.0
         return float(self.site.reactor.seconds() - self.started) + proxy_s
 
     def header(self, name: bytes) -> str | None:

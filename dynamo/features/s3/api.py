@@ -77,6 +77,8 @@ _BUCKET_FILE_OPERATIONS = frozenset(
 )
 """The operations without a key that concern a bucket's files rather than its settings."""
 
+_UPLOAD_OPERATIONS = frozenset(("PutObject", "UploadPart", "PostObject", "PostMirrorOffers"))
+
 log = make_logger()
 
 
@@ -212,6 +214,7 @@ class S3Api:
             is_change=not operation.unaudited,
         )
         if self._gate is not None:
+            request.is_upload = _is_upload(request)
             await self._gate.identify(request, call.host_bucket, action)
         if b"Signature=" in request.head.query:
             _add_presigned_headers(call)
@@ -243,6 +246,13 @@ def _resolve_operation_name(call: S3Call, name: str) -> str:
     if name == "ListObjects" and call.query.get("list-type") == "2":
         return "ListObjectsV2"
     return COPY_OPERATIONS.get(name, name) if b"x-amz-copy-source" in call.fields else name
+
+
+def _is_upload(request: Request) -> bool:
+    """Return True for an upload. A presigned copy has the name of one until it is authenticated."""
+    if request.operation not in _UPLOAD_OPERATIONS:
+        return False
+    return b"x-amz-copy-source" not in read_query_headers(request.head.query)
 
 
 def _add_presigned_headers(call: S3Call) -> None:

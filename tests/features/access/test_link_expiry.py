@@ -8,9 +8,11 @@ import json
 import pytest
 
 from dynamo.features.access.rules.signature_v2 import sign_v2
+from dynamo.http.forwarded import BUFFERED_S_MAX
 from dynamo.text.timestamps import timestamp
 from tests.support.cluster import API_PORT
-from tests.support.linked_store import OWNER, LinkedStore
+from tests.support.keyed_store import batch, form
+from tests.support.linked_store import FILES, OWNER, LinkedStore
 from tests.support.s3 import S3_PORT, request_of
 from tests.support.signing import Signer
 
@@ -23,9 +25,9 @@ def store() -> LinkedStore:
     return LinkedStore(http={"trusted_proxies": ["127.0.0.1"]})
 
 
-def sign_upload(store, kind):
+def sign_upload(store, kind, age_s=0):
     """Return the port, method, target, body and headers of an upload that is valid for 5 s."""
-    now = store.cluster.nodes["n1"].kernel.coordinator.wall_ms() / 1000
+    now = store.cluster.nodes["n1"].kernel.coordinator.wall_ms() / 1000 - age_s
     if kind == "rest":
         return API_PORT, "PUT", store.link("new", method="PUT", seconds=5), b"new", {}
     if kind == "s3":
@@ -82,3 +84,83 @@ def test_an_upload_outlasts_the_expiry_of_its_secret_but_not_its_revocation():
     assert send(store, upload, IN_TIME).status == 200
     assert store.rest("POST", "/v1/keys/owner/rotate", {}).status < 300
     assert send(store, upload, IN_TIME).status == 403
+
+
+def presign(store, method, path, headers=None, **query):
+    now = store.cluster.nodes["n1"].kernel.coordinator.wall_ms() / 1000
+    signer = Signer("owner", SECRET, "localhost")
+    return signer.link(method, path, now, headers, X_Amz_Expires="5", **query)
+
+
+def start_upload(store):
+    answer = store.s3("POST", "/box/parts?uploads", token=OWNER)
+    return answer.text("UploadId")
+
+
+def test_the_delay_counts_for_parts_and_for_the_forms_of_the_api_port(store):
+    part = presign(store, "PUT", "/box/parts", partNumber="1", uploadId=start_upload(store))
+    upload_id = json.loads(store.rest("POST", "/v1/buckets/box/uploads/b", token=OWNER).body)[
+        "upload"
+    ]
+    rest_part = presign(store, "PUT", "/v1/buckets/box/parts/b", part="1", upload=upload_id)
+    fields = form(bucket="box", name="by-form", file="x")
+    is_form = {"Content-Type": "multipart/form-data; boundary=b"}
+    uploads = [
+        (S3_PORT, "PUT", part, b"x", {}),
+        (API_PORT, "PUT", rest_part, b"x", {}),
+        (API_PORT, "POST", presign(store, "POST", "/create/file/"), fields, is_form),
+        (API_PORT, "POST", presign(store, "POST", "/update/file/"), fields, is_form),
+    ]
+    store.cluster.pass_time(9)
+    for upload in uploads:
+        assert send(store, upload, "192.0.2.1").status in (401, 403), upload
+        assert send(store, upload, IN_TIME).status < 300, upload
+
+
+def test_the_delay_revives_no_request_that_is_not_an_upload(store):
+    source = {"x-amz-copy-source": "/box/a"}
+    part = {"partNumber": "1", "uploadId": start_upload(store)}
+    requests = [
+        (API_PORT, "GET", presign(store, "GET", f"{FILES}/a"), {}),
+        (API_PORT, "DELETE", presign(store, "DELETE", f"{FILES}/a"), {}),
+        *(
+            (API_PORT, "POST", presign(store, "POST", path), {})
+            for path in (
+                "/v1/links",
+                "/v1/buckets/box/zip",
+                "/v1/buckets/box/copy/a",
+                "/read/file/",
+            )
+        ),
+        (S3_PORT, "GET", presign(store, "GET", "/box/a"), {}),
+        (S3_PORT, "POST", presign(store, "POST", "/box", delete=""), {}),
+        (S3_PORT, "PUT", presign(store, "PUT", "/box/a", acl=""), {}),
+        (S3_PORT, "PUT", presign(store, "PUT", "/box", policy=""), {}),
+        (S3_PORT, "PUT", presign(store, "PUT", "/box/copy", source), source),
+        (S3_PORT, "PUT", presign(store, "PUT", "/box/copy", X_Amz_Copy_Source="/box/a"), {}),
+        (S3_PORT, "PUT", presign(store, "PUT", "/box/parts", source, **part), source),
+    ]
+    store.cluster.pass_time(9)
+    for port, method, target, headers in requests:
+        answer = send(store, (port, method, target, batch("a"), headers), IN_TIME)
+        assert b"URL has expired" in answer.body, (method, target, answer)
+
+
+def test_the_delay_revives_no_secret_for_a_download():
+    store = LinkedStore(http={"trusted_proxies": ["127.0.0.1"]})
+    download = API_PORT, "GET", store.link("a"), b"x", {}
+    assert store.rest("POST", "/v1/keys/owner/rotate", {"overlap": 5}).status < 300
+    assert send(store, download, IN_TIME).status == 200
+    store.cluster.pass_time(9)
+    assert send(store, download, IN_TIME).status == 403
+
+
+@pytest.mark.parametrize(
+    ("age_s", "statuses"), [(BUFFERED_S_MAX, {200, 204}), (BUFFERED_S_MAX + 3600, {403})]
+)
+def test_the_delay_counts_up_to_its_maximum(store, age_s, statuses):
+    began_at = store.cluster.nodes["n1"].kernel.coordinator.wall_ms() / 1000 - age_s
+    signed = Signer("owner", SECRET, "localhost").headers("PUT", "/box/new", b"new", now=began_at)
+    uploads = [sign_upload(store, kind, age_s) for kind in ("s3", "form")]
+    uploads.append((S3_PORT, "PUT", "/box/new", b"new", signed))
+    assert {send(store, each, f"192.0.2.1%age={age_s}s").status for each in uploads} == statuses
