@@ -37,6 +37,7 @@ from dynamo.features.key_usage.recorder import KeyUseListener
 from dynamo.http.request import Request
 from dynamo.text.credentials import diagnose_credential
 from dynamo.text.keys import ID_BYTES_MAX, SESSION_ID, decode_credential
+from dynamo.text.phrases import render_names
 from dynamo.text.redaction import redact_signed_text
 
 PARAMETERS_MAX = 64
@@ -98,10 +99,12 @@ class WrongSignature(AccessDenied):
         changed_parts = "the path or a header"
         if isinstance(signature, ClientSignature):
             host = line.fields.get(b"host", b"").decode("latin-1")
+            names = [name.decode("latin-1") for name in signature.signed_headers]
             changed_parts = (
                 f"the Host header, which arrived as {host!r}. It must be what the client sent, "
                 "with the port (in nginx: proxy_set_header Host $http_host). The path, the query "
-                "and the other signed headers must arrive unchanged too"
+                "and all signed headers must arrive unchanged too. The client has signed "
+                + render_names(names, limit=32)
             )
         cause = "The secret of the key is wrong" + (", the URL was changed" * signature.is_link)
         super().__init__(

@@ -168,6 +168,25 @@ def test_a_proxy_may_remove_only_signed_framing_headers(removed, added, is_accep
     assert is_valid(SignedRequestParts(b"PUT", b"/b/k", b"", fields)) == is_accepted
 
 
+@pytest.mark.parametrize("host", ["store", "store:443"])
+@pytest.mark.parametrize(
+    "received", [{"accept-encoding": "gzip, br"}, {"accept-encoding": "gzip"}, {}]
+)
+@pytest.mark.parametrize("signed", ["identity", "gzip", "zstd"])
+def test_a_proxy_may_replace_the_accept_encoding_of_go_programs(signed, received, host) -> None:
+    def is_valid_with(secret: str, **changes: str) -> bool:
+        headers = {"accept-encoding": signed, "range": "bytes=0-1"}
+        sent = Signer("key", secret, host).headers("GET", "/b/k", headers=headers, now=NOW)
+        del sent["accept-encoding"]
+        arrived = {"host": "store", **sent, **received, **changes}
+        fields = {name.encode(): value.encode() for name, value in arrived.items()}
+        return is_valid(SignedRequestParts(b"GET", b"/b/k", b"", fields))
+
+    assert is_valid_with(SECRET) == (signed != "zstd")
+    assert not is_valid_with(SECRET, range="bytes=0-9")
+    assert not is_valid_with("another secret")
+
+
 @pytest.mark.parametrize(
     ("signed", "received", "is_accepted"),
     [

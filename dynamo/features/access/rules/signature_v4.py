@@ -107,7 +107,8 @@ class ClientSignature(msgspec.Struct, frozen=True):
         paths = {_canonical_path(line.path), line.path}
         return any(
             hmac.compare_digest(sign(key, self._string_to_sign(path, original)), self.value)
-            for original in _pre_proxy_variants(line)
+            for encoded_line in _restore_accept_encoding(line, self.signed_headers)
+            for original in _pre_proxy_variants(encoded_line)
             for path in paths
         )
 
@@ -200,6 +201,21 @@ def read_session_token(fields: Fields, query: bytes) -> bytes:
     """Return the session token in a request's headers or query, or b""."""
     in_query = (value for name, value in parse_query(query) if name.lower() == SESSION_TOKEN)
     return fields.get(SESSION_TOKEN) or next(in_query, b"")
+
+
+def _restore_accept_encoding(
+    line: SignedRequestParts, signed_headers: Sequence[bytes]
+) -> Iterator[SignedRequestParts]:
+    """Yield the request, and then the same with each Accept-Encoding that Go's SDK signs.
+
+    Tunnels replace that header. Only the console's files depend on it, and they need no signature.
+    """
+    yield line
+    if b"accept-encoding" in signed_headers:
+        for value in (b"identity", b"gzip"):
+            if value != line.fields.get(b"accept-encoding"):
+                fields = {**line.fields, b"accept-encoding": value}
+                yield msgspec.structs.replace(line, fields=fields)
 
 
 def _pre_proxy_variants(line: SignedRequestParts) -> Iterator[SignedRequestParts]:
