@@ -103,7 +103,7 @@ class WrongSignature(AccessDenied):
             changed_parts = (
                 f"the Host header, which arrived as {host!r}. It must be what the client sent, "
                 "with the port (in nginx: proxy_set_header Host $http_host). The path, the query "
-                "and all signed headers must arrive unchanged too. The client has signed "
+                "and the other signed headers must arrive unchanged too. The client has signed "
                 + render_names(names, limit=32)
             )
         cause = "The secret of the key is wrong" + (", the URL was changed" * signature.is_link)

@@ -24,7 +24,11 @@ from dynamo.features.access.enforcer import Enforcer
 from dynamo.features.access.guest_writes import GuestWrites
 from dynamo.features.access.permissions import RequestAccess, object_permissions
 from dynamo.features.access.presigning import presign_as
-from dynamo.features.access.refusals import denial_error, temporary_credentials_error
+from dynamo.features.access.refusals import (
+    denial_error,
+    explain_refused_creation,
+    temporary_credentials_error,
+)
 from dynamo.features.access.request_values import LazyClientContext
 from dynamo.features.access.rules.action_names import resolve_action
 from dynamo.features.access.rules.bucket_rules import POLICY
@@ -387,7 +391,8 @@ class EnforcedRequestAccess(RequestAccess):
         elif not self.is_allowed("FindNameTaken" if exists else "CreateBucket", bucket):
             if self.arguments.grantees:
                 self.require_permanent_key("share a bucket through its ACL")
-            raise denial_error(self.client, "create buckets")
+            creation = self._build_operation("CreateBucket", self._state.buckets.get(bucket))
+            raise explain_refused_creation(self._authorizer, creation)
 
     def can_create_buckets(self) -> bool:
         creation = self._build_operation("CreateBucket", Bucket(""))

@@ -9,6 +9,10 @@ from dynamo.features.access.authorizer import Authorizer
 from dynamo.features.access.credentials import NOBODY, Principal
 from dynamo.features.access.rules.action_names import class_of, describe_action
 from dynamo.features.access.rules.decision import expires_beyond_session
+from dynamo.features.access.rules.missing_permission import (
+    describe_missing_permission,
+    lacks_only_permission,
+)
 from dynamo.features.access.rules.operation import AccessOperation
 from dynamo.features.access.rules.session_limits import outlasts_session
 from dynamo.text.phrases import format_names
@@ -50,29 +54,28 @@ def explain_session_limit(client: Principal, operation: AccessOperation) -> Acce
 
 def explain_refusal(authorizer: Authorizer, operation: AccessOperation) -> AccessDenied:
     """Return the error for an operation that `authorizer` has refused."""
-    client = authorizer.client
-    activity = _describe_operation(authorizer, operation)
-    if class_of(operation.action) == "configure" and _lacks_only_grant(authorizer, operation):
-        command = f"dynamo key allow {client.key_id} --owner {operation.bucket.name}"
-        return denial_error(client, activity, f"the owner's permission (`{command}`)")
-    return denial_error(client, activity)
+    activity = describe_action(operation.action)
+    if class_of(operation.action) == "list" and operation.key:
+        path = f"{operation.bucket.name}/{operation.key}"
+        if operation.action == "ListBucketVersions" and not operation.arguments.prefix:
+            activity = "list the versions of this file"
+        elif _lacks_only_final_slash(authorizer, operation):
+            return denial_error(authorizer.client, f"list {path!r}, only the folder {path + '/'!r}")
+        else:
+            activity = f"list {path!r}"
+    permission = describe_missing_permission(authorizer.table, operation)
+    return denial_error(authorizer.client, activity, permission or AN_ACCESS_KEY)
 
 
-def _describe_operation(authorizer: Authorizer, operation: AccessOperation) -> str:
-    """Return the refused activity. For a prefix, say if only its final slash is missing."""
-    if class_of(operation.action) != "list" or not operation.key:
-        return describe_action(operation.action)
-    if operation.action == "ListBucketVersions" and not operation.arguments.prefix:
-        return "list the versions of this file"
-    path = f"{operation.bucket.name}/{operation.key}"
-    folder = f"{operation.key}/"
-    arguments = replace(operation.arguments, prefix=folder)
-    if authorizer.is_allowed(replace(operation, key=folder, arguments=arguments)):
-        return f"list {path!r}, only the folder {path + '/'!r}"
-    return f"list {path!r}"
+def explain_refused_creation(authorizer: Authorizer, creation: AccessOperation) -> AccessDenied:
+    """Return the error for a client that may not create a bucket."""
+    permission = AN_ACCESS_KEY
+    if lacks_only_permission(authorizer.table, creation):
+        permission = "s3:CreateBucket in the key's policy, or a key made with `--create-buckets`"
+    return denial_error(authorizer.client, "create buckets", permission)
 
 
-def _lacks_only_grant(authorizer: Authorizer, operation: AccessOperation) -> bool:
-    """Return True if a permanent key is refused although no policy denies the operation."""
-    is_key = operation.key_id in authorizer.table.keys and operation.session is None
-    return is_key and not authorizer.is_explicitly_denied(operation)
+def _lacks_only_final_slash(authorizer: Authorizer, listing: AccessOperation) -> bool:
+    folder = f"{listing.key}/"
+    arguments = replace(listing.arguments, prefix=folder)
+    return authorizer.is_allowed(replace(listing, key=folder, arguments=arguments))

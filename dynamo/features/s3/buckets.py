@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Mapping
 from contextlib import suppress
 
@@ -157,7 +158,13 @@ async def head_bucket(store: S3Store, call: S3Call) -> HttpResponse:
 @operations.route("DELETE /bucket", "DeleteBucket")
 async def delete_bucket(store: S3Store, call: S3Call) -> HttpResponse:
     call.access.require("configure", call.bucket)
-    not_empty_error = S3Error(409, "BucketNotEmpty", f"The bucket {call.bucket!r} is not empty.")
+    not_empty_error = S3Error(
+        409,
+        "BucketNotEmpty",
+        f"The bucket {call.bucket!r} is not empty. Old versions and delete markers count too, "
+        "although only a listing of versions shows them. To delete the bucket with all its files "
+        f"and versions, run `dynamo bucket rm {shlex.quote(call.bucket)}`.",
+    )
     # An earlier attempt may have deleted the bucket, which was then recreated.
     with suppress(ResultReplaced):
         await store.coordinator.delete_empty_bucket(

@@ -246,3 +246,13 @@ def check_public_link(store: Store, url: str, address: str, port: int) -> None:
     assert store.open_link(url.replace(PUBLIC_HOST, "localhost"), port).status == 403
     assert store.open_link(url.replace("cat.jpg", "public/cat.jpg"), port).status == 403
     assert store.open_link(url.replace(PUBLIC_HOST, "other.example.com"), port).status == 421
+
+
+def test_a_writer_uploads_with_a_public_acl_once_its_policy_allows_that() -> None:
+    store = Store()
+    headers = {"Authorization": f"Bearer {store.app}", "x-amz-acl": "public-read"}
+    assert store.ask("PUT", "/photos/avatar.png", b"new", headers).status == 403
+    store.follow("Uploads with a public ACL")
+    assert store.ask("PUT", "/photos/avatar.png", b"new", headers).status == 200
+    assert store.request_statuses("GET photos/avatar.png") == ALLOWED
+    assert store.request_statuses("GET photos/cat.jpg", store.app) == ALLOWED

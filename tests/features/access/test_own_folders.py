@@ -155,7 +155,8 @@ def test_a_refused_listing_names_its_prefix(office: Office, route: str) -> None:
     ):
         answer = office.call(APP, f"GET {route}prefix={prefix}")
         message = json.loads(answer.body)["detail"] if "v1" in route else answer.text("Message")
-        assert (answer.status, message) == (403, f"The access key 'app' may not list {words}")
+        refusal = message.partition(" That needs")[0]
+        assert (answer.status, refusal) == (403, f"The access key 'app' may not list {words}")
 
 
 def test_each_person_learns_of_their_own_folder(office: Office) -> None:

@@ -15,6 +15,7 @@
 - `token_groups`: what a statement means if a token lists only some of a person's groups
 - `claim_review`: finds claim keys that do not fit the issuers and trust rules
 - `action_names`: the names that routes and refusals use for actions
+- `missing_permission`: the narrowest grant or statement that would allow a refused operation
 - `session_limits`: what temporary credentials may not do
 - `s3_actions`, `policy_conditions`, `patterns`: the elements of a policy
 - `condition_keys`, `condition_values`: the condition keys, and their values for an operation

@@ -81,13 +81,13 @@ class AccessTable:
         sufficient_rights = _RIGHTS_BY_ACTION[action]
         return any(
             right.right in sufficient_rights and (key.startswith(right.prefix) or action == "see")
-            for right in self._list_grants(key_id, bucket)
+            for right in self.list_grants(key_id, bucket)
         )
 
     def can_write(self, key_id: str, bucket: Bucket) -> bool:
         """Return True if an access key may write to any prefix of a bucket."""
         return key_id == self.owner_of(bucket) or any(
-            right.right in _RIGHTS_BY_ACTION["write"] for right in self._list_grants(key_id, bucket)
+            right.right in _RIGHTS_BY_ACTION["write"] for right in self.list_grants(key_id, bucket)
         )
 
     def is_public(self, bucket: Bucket, action: Action) -> bool:
@@ -96,12 +96,18 @@ class AccessTable:
 
     def has_any_grant(self, key_id: str, bucket: Bucket) -> bool:
         """Return True if an access key owns the bucket or has any grant in it."""
-        return key_id == self.owner_of(bucket) or bool(self._list_grants(key_id, bucket))
+        return key_id == self.owner_of(bucket) or bool(self.list_grants(key_id, bucket))
 
-    def _list_grants(self, key_id: str, bucket: Bucket) -> tuple[Right, ...]:
+    def list_grants(self, key_id: str, bucket: Bucket) -> tuple[Right, ...]:
         """Return a key's grants for this bucket and for all buckets."""
         key_grants = self._rights.get(key_id, {})
         return *key_grants.get(bucket.bucket_id, ()), *key_grants.get(ALL_BUCKETS, ())
+
+    def with_grant(self, grant: Right) -> AccessTable:
+        """Return a table for the decisions on one key, as if it also had this grant."""
+        grants = dict(self._rights.get(grant.key_id, {}))
+        grants[grant.bucket_id] = grants.get(grant.bucket_id, frozenset()) | {grant}
+        return AccessTable(self.keys, self.first_key, {grant.key_id: grants})
 
     def owner_of(self, bucket: Bucket) -> str:
         """Return the ID of the bucket's owner, defaulting to the cluster's first key, or ""."""

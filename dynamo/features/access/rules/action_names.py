@@ -42,6 +42,14 @@ _COMPOSITES: dict[str, tuple[Action, str]] = {
 _OWN_ACTIVITIES = {
     "ListBucketMultipartUploads": "list these unfinished uploads",
     "ListMultipartUploadParts": "list the parts of this upload",
+    "PutObjectAcl": "set the ACL of this file",
+    "PutObjectVersionAcl": "set the ACL of this version",
+    "BypassGovernanceRetention": "override the retention of this file",
+    **{
+        name: "read this setting"
+        for name, action in ACTIONS.items()
+        if action.need == "configure" and name.startswith("Get")
+    },
 }
 """For the S3 actions that the activity of their class would misdescribe."""
 
