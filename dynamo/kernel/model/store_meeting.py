@@ -129,6 +129,7 @@ def judge_meeting(first: Store, second: Store, kept_lineage: int = 0) -> Merge |
     senior, junior = sorted((first, second), key=lambda store: store.table.seniority)
     if have_merged(senior.table, junior.table):
         return Merge(senior.table, junior.table)
+    senior, junior = map(_doubt_usage, (senior, junior))
     if kept_lineage:
         kept, other = (senior, junior) if senior.table.lineage == kept_lineage else (junior, senior)
         return Merge(kept.table, other.table, Terms.CONSENT)
@@ -145,6 +146,13 @@ def judge_meeting(first: Store, second: Store, kept_lineage: int = 0) -> Merge |
         )
         return Refusal([], Veto(store.table.lineage, text))
     return verdict
+
+
+def _doubt_usage(store: Store) -> Store:
+    """After an earlier merge, any bucket may have files on a node that has not joined the ring."""
+    if not store.table.has_merged:
+        return store
+    return attrs.evolve(store, table=store.table._replace(used_ids=None))
 
 
 def _judge_unasked(senior: Store, junior: Store) -> Merge | Refusal:
@@ -224,6 +232,8 @@ def _was_founded_early(store: Store, other: Store) -> bool:
         return False  # Its nodes could not have joined, because a name is taken.
     if store.table.has_restored_backup:
         return False  # It was set up on purpose, and may have files that the other has deleted.
+    if store.table.has_merged and store.founded_s is not None and store.age_s > store.founded_s:
+        return False  # It has merged with an older store since, which may be the real one.
     keys = {name for name in store.table.states if name.startswith(BOOTSTRAP_PREFIX)}
     if keys and keys.isdisjoint(other.table.states) and _is_configured(store, other):
         return False  # The other store was not deployed with it.

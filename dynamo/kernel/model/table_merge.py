@@ -87,6 +87,10 @@ class ClusterTable(NamedTuple):
         return any(_find_records(self, lineage))
 
     @property
+    def has_merged(self) -> bool:
+        return any(name.startswith(MERGE_PREFIX) for name in self.states)
+
+    @property
     def has_restored_backup(self) -> bool:
         return any(name.startswith(RESTORED_PREFIX) for name in self.states)
 

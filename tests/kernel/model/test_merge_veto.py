@@ -23,6 +23,7 @@ from dynamo.kernel.model.formats.settings import SETTINGS
 from dynamo.kernel.model.merge_veto import NodeAccess
 from dynamo.kernel.model.merged_settings import Terms, read_settings
 from dynamo.kernel.model.store_meeting import Refusal, judge_meeting
+from dynamo.kernel.model.table_merge import MERGE_PREFIX
 from tests.kernel.model.test_merge_conflicts import create
 from tests.kernel.model.test_store_meeting import (
     OTHER,
@@ -40,6 +41,7 @@ KEYS = NodeAccess(requires_keys=True, admin_digest=b"")
 KEY = encode_key(StoredKey("", b""))
 DOCS = create(REAL_MS).bucket_id
 ROOT = {ACCESS_KEY_PREFIX + "root": KEY, OWNER_GRANT: b"", BOOTSTRAP_PREFIX + "root": b""}
+MERGE_RECORD = {f"{MERGE_PREFIX}777/{OTHER}": b""}
 ALLOW = {"Effect": "Allow", "Principal": "*"}
 DENY = {"Effect": "Deny", "Principal": "*"}
 
@@ -125,6 +127,22 @@ def test_each_harm_keeps_a_store_with_files_apart_until_consent(seed, new, harm)
 )
 def test_a_merge_that_harms_no_file_needs_no_operator(seed, new):
     assert find_veto(make_side(REAL, **seed), make_side(OTHER, **new)) == ""
+
+
+def test_a_store_that_has_merged_may_have_files_that_no_member_reports():
+    seed = make_side(REAL, {"lifecycle": "a"})
+    assert find_veto(seed, make_side(OTHER, has_files=False, age_s=1)) == ""
+    merged = make_side(OTHER, entries=MERGE_RECORD, has_files=False, age_s=1)
+    assert "lifecycle setting" in find_veto(seed, merged)
+
+
+@pytest.mark.parametrize(
+    ("entries", "age_s", "is_stand_in"),
+    [({}, 2, True), (MERGE_RECORD, 1, True), (MERGE_RECORD, 2, False)],
+)
+def test_a_merge_with_an_older_store_ends_the_evidence_of_a_founding(entries, age_s, is_stand_in):
+    store = make_side(OTHER, entries=entries, age_s=age_s, founded_s=1)
+    assert isinstance(judge_meeting(make_side(REAL), store), Refusal) != is_stand_in
 
 
 def test_each_withheld_setting_has_been_considered():
