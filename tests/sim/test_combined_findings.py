@@ -20,6 +20,7 @@ from dynamo.sim.combined.plan import draw
 from dynamo.sim.run import run
 from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.world import World
+from tests.kernel.rebalance.test_outdated_recovery import RestoredFleet
 from tests.sim.test_cluster_merge import start_interim
 from tests.support.machine_fleet import MachineFleet
 from tests.support.rebuild_fleet import CLUSTER
@@ -468,3 +469,26 @@ def test_a_lone_node_reports_seeds_with_another_secret_and_keeps_its_files_after
     assert "secret_differs" not in start_newcomer((CLUSTER["secret"], own_secret), [1])
     fleet.await_health((1, 2))
     assert [fleet.get(machine, "b/file").body for machine in (1, 2)] == [b"text", b"text"]
+
+
+def test_an_outdated_node_waits_for_a_later_layout_only_while_a_member_may_have_it():
+    """A replaced machine had reported that layout, and then went down for good."""
+    fleet = RestoredFleet()
+    paths = fleet.write("kept")
+    deleted_paths = fleet.write("deleted")
+    snapshots = fleet.copy_disks(*fleet.members)
+    fleet.purge(deleted_paths)
+    later_standing = fleet.view(3).identity.standing.current
+    for machine, snapshot in snapshots.items():
+        fleet.restore(machine, snapshot)
+    for machine in fleet.members:
+        fleet.start(machine)
+    fleet.await_health(fleet.members)
+    fleet.kill(3)
+    view = fleet.view(1)
+    view.admission.admit("n3", "another boot", view.layout.version + 2, later_standing)
+    fleet.world.run_for(30)
+    (problem, *_) = call(fleet, 1, "GET", "/v1/problems")["problems"]
+    assert "which a node that is down may have. Start that node." in problem["says"]
+    fleet.start(3)
+    assert fleet.served(paths) == paths

@@ -46,6 +46,11 @@ WAITING_MESSAGE = (
     "even if some were deleted, and `touch {aside}` sets them aside, for `dynamo aside`."
 )
 
+AWAITS_LAYOUT = (
+    "It waits for a later ring, which a node that is down may have. Start that node. If it is "
+    "permanently lost, restart the outdated one."
+)
+
 _DECISIONS = {KEEP_RECORDS: RecordVerdict.UNVERIFIED, SET_ASIDE_RECORDS: RecordVerdict.SET_ASIDE}
 
 log = make_logger()
@@ -92,13 +97,29 @@ class OutdatedNodeRecovery:
             view.gossip.swim.joined and view.readiness.has_started
         ) or not view.peers.all_running(lambda peer: peer.handshake_attempted):
             return POLL_S
-        if view.layout.version < view.admission.purge_layout:
-            return POLL_S  # That layout may have evicted this node.
+        if view.readiness.outdated_detail == AWAITS_LAYOUT:
+            view.readiness.outdated_detail = ""
+        if self._awaits_layout():
+            if self._witnesses.is_member_down():
+                view.readiness.outdated_detail = AWAITS_LAYOUT
+            return POLL_S
         try:
             await self._review_if_due()
         except DynamoError as error:
             self._report(f"It cannot verify its files yet: {error}")
         return POLL_S if view.admission.is_outdated else None
+
+    def _awaits_layout(self) -> bool:
+        """Return True while the layout of a missed purge, which may evict this node, can arrive.
+
+        It cannot if all members are up and none has it, as after a restore of all of them.
+        """
+        view = self._view
+        if view.layout.version >= view.admission.purge_layout:
+            return False
+        return self._witnesses.is_member_down() or not view.peers.all_running(
+            lambda peer: peer.member.layout <= view.layout.version
+        )
 
     async def _review_if_due(self) -> None:
         view = self._view

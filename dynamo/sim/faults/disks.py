@@ -12,6 +12,7 @@ from random import Random
 from typing import Any
 
 from dynamo.kernel.model.actors import random_epoch
+from dynamo.kernel.rebalance.outdated_recovery import AWAITS_LAYOUT
 from dynamo.kernel.storage.directory.decisions import SET_ASIDE_RECORDS
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.lmdb_file import UnreadableRange
@@ -189,7 +190,7 @@ class DiskFaultInjector:
         """
         self._world.schedule.callLater(OPERATOR_POLL_S, self._poll_as_operator, host)
         view = None if host.node is None else host.node.view
-        if view is None or not view.readiness.outdated_detail:
+        if view is None or view.readiness.outdated_detail in ("", AWAITS_LAYOUT):
             return
         if all(map(view.is_healthy, view.layout.names())):
             host.data_folder.append(SET_ASIDE_RECORDS, b"")
