@@ -6,7 +6,7 @@ import gc
 from collections.abc import Callable
 
 import pytest
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 from twisted.logger import Logger
 
 from dynamo.sim.node_logs import watching_logs
@@ -59,10 +59,10 @@ def test_error_in_an_event_is_a_violation_with_its_source_location() -> None:
 
 
 def test_an_unhandled_error_in_a_deferred_is_a_violation() -> None:
-    def fail() -> None:
+    def drop_error() -> None:
         Deferred().errback(RuntimeError("nobody takes me"))
 
-    heard = Heard(fail)
+    heard = Heard(drop_error)
     assert {invariant for invariant, _ in heard.violations} == {"log"}
     assert "nobody takes me" in heard.tally.violations[-1].message
 
@@ -82,3 +82,24 @@ def test_the_trace_has_no_memory_addresses() -> None:
 
 def test_a_carriage_return_does_not_split_a_line_of_the_trace() -> None:
     assert "\r" not in describe_segment(b"GET / HTTP/1.1\r")
+
+
+@pytest.mark.parametrize("is_awaited_later", [False, True])
+def test_a_killed_process_logs_only_the_errors_that_it_had_dropped(is_awaited_later: bool) -> None:
+    tally = InvariantTally()
+    world = World(1, 1)
+    with watching_logs(world, tally):
+        world.start("n1")
+        reactor = world.hosts["n1"].reactor
+        assert reactor is not None
+        holder: list[object] = [fail(RuntimeError("no quorum"))]
+        holder.append(holder)  # Only the garbage collector frees a cycle.
+        if is_awaited_later:
+            reactor.callLater(1.0, holder.clear)
+        del holder, reactor
+        world.kill("n1")
+        world.run_for(2.0)
+        gc.collect()
+    del world
+    gc.collect()  # No later test may hear of the error.
+    assert bool(tally.violations) != is_awaited_later

@@ -102,6 +102,8 @@ class Reactor:
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
         self.dead = False
+        self._missed_calls: list[ScheduledCall] = []
+        """They keep alive what was waiting for them, for as long as `World` keeps this reactor."""
         self._schedule = machine.network.schedule
 
     def end(self) -> None:
@@ -134,6 +136,7 @@ class Reactor:
         if self.dead:
             # Leave the call active, so that finalizers of the dead process can still cancel it.
             call.due = True
+            self._missed_calls.append(call)
         elif self.machine.admit_call(call):
             run_on_machine(self.machine, call)
 

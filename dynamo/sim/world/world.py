@@ -115,6 +115,7 @@ class World:
         self.calm_since: float | None = self.schedule.now
         """When the last fault ended, or None while one is active."""
         self.settings = settings or {}
+        self._killed_processes: list[object] = []
         self._founders = founders or size
         self.only_crashes_since: float | None = float("-inf")
         """When the last fault other than a crash or restart ended, or None while one is active."""
@@ -307,6 +308,7 @@ class World:
         """End a node's process, as `kill -9` does. Its machine stays up."""
         self.trace.add(name, "is killed")
         host = self.hosts[name]
+        self._keep_memory(host)
         host.drive.kill()
         self._end_process(host)
 
@@ -314,8 +316,18 @@ class World:
         self.trace.add(name, "loses power")
         host = self.hosts[name]
         host.machine.up = False
+        self._keep_memory(host)
         host.drive.crash()
         self._end_process(host)
+
+    def _keep_memory(self, host: Host) -> None:
+        """Keep a killed process's objects from being finalized, as they never are in a real one.
+
+        Otherwise a failed Deferred that a request had yet to await would log an unhandled error.
+        """
+        self._killed_processes.append(
+            (host.node, host.reactor, host.drive, *host.machine.endpoints)
+        )
 
     def _end_process(self, host: Host) -> None:
         """End a node's process. If the machine has power, its kernel closes the open
