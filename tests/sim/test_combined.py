@@ -51,6 +51,11 @@ FOUND_BUGS = (
     1799200118,  # The oracle counted a copy's chunks for a file that had lost its fragments.
     1799200193,  # It overlooked a lost record, because a restore had brought back the chunks.
     1799300098,  # An overwrite stayed hidden in a corrupt row that no owner could repair.
+    1799300056,  # A restore brought back the parts of a completed upload.
+    1799300256,  # The finalization of a killed process logged an unhandled error.
+    1799300474,  # A stand-in brought a trial machine into the cluster unasked.
+    1799300535,  # Restored nodes waited for a layout that no member had.
+    1799400092,  # Stores stayed apart after missing volumes and a replaced machine.
 )
 
 LONG = {
@@ -123,7 +128,8 @@ def test_the_plans_have_every_step_feature_and_size_of_cluster() -> None:
 
 @pytest.mark.parametrize("excuse", Excuse)
 def test_an_excuse_quotes_the_manual(excuse: Excuse) -> None:
-    page = Path(__file__).parents[2] / "docs/reference/consistency.md"
+    name = "recovery" if excuse is Excuse.RESTORED_PARTS else "consistency"
+    page = Path(__file__).parents[2] / f"docs/reference/{name}.md"
     assert excuse.value in " ".join(page.read_text().split())
 
 

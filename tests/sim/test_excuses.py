@@ -13,22 +13,31 @@ import pytest
 from dynamo.features.erasure_coding import evidence
 from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.storage.records import purged_versions, row_keys
+from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.combined import overwrites, sizes, tolerance_check
-from dynamo.sim.combined.ledger import Excuse, Write
-from dynamo.sim.combined.plan import DAY_S
+from dynamo.sim.combined.ledger import WRITE_META, ClientFile, Excuse, Write
+from dynamo.sim.combined.plan import CHUNK_BYTES, DAY_S
 from dynamo.sim.combined.run import CombinedRun, make_settings
 from dynamo.sim.oracle.erasure_coding import ErasureCodingChecker
 from dynamo.sim.run import run
 from dynamo.sim.world.plan import PlannedBucket, PlannedFault
 from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import World
+from dynamo.text.xml_tree import parse_xml_tree
 from tests.mutants.first_violation import Found, stopping_at_the_first
 from tests.mutants.of_mistakes import CODED, SCRIPTS
 from tests.mutants.operator_scripts import PLAIN, make_script
-from tests.mutants.patch import applied
+from tests.mutants.patch import Edit, Mutant, applied
 from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]
+
+PARTS_STAY = Mutant(
+    "parts-stay",
+    "The completion of an upload deletes none of its parts.",
+    ("I31",),
+    (Edit("dynamo.features.s3.multipart.stored_parts:delete_parts", "delete, keys", "delete, ()"),),
+)
 
 
 class ManualRun(CombinedRun):
@@ -69,6 +78,9 @@ class ManualRun(CombinedRun):
         contents = self.checks.inspector.contents_by_write
         return (write for write in self.ledger.writes("stored") if contents[write.number])
 
+    def start_upload(self, host: str, file: ClientFile) -> None:
+        self.world.schedule.spawn(self._client.upload(host, file))
+
     def leak_chunk(self, write: Write) -> Excuse | None:
         """Put a chunk of a deleted write back on the drive, and return its excuse."""
         digest = self.checks.inspector.contents_by_write[write.number][0]
@@ -80,6 +92,12 @@ class ManualRun(CombinedRun):
     def check_space(self, write: Write) -> None:
         self._final_check.gone_writes = [write]
         self._final_check.check_space(self._operator)
+
+    def check_files(self) -> None:
+        self._final_check.run()
+
+    def restore_set_aside(self) -> list[Write]:
+        return self._operator.restore_set_aside()
 
     def list_violations(self) -> list[str]:
         return [violation.invariant for violation in self._tally.violations]
@@ -253,3 +271,68 @@ def test_only_a_fault_of_the_clocks_excuses_an_early_purge(monkeypatch, has_faul
     manual.world.run_for(20)
     assert not manual.checks.read_drives()[0].writes
     assert set(manual.list_violations()) == (set() if has_fault else {"I26"})
+
+
+@pytest.mark.parametrize("has_restore", [False, True])
+def test_only_a_restore_excuses_the_parts_of_a_completed_upload(has_restore):
+    """The product deletes no part here, so the parts outlast their upload in both cases."""
+    manual = ManualRun(1)
+    body = Random(1).randbytes(2 * CHUNK_BYTES)
+    write = manual.ledger.add_write(manual.ledger.add_file(PLAIN), body)
+
+    def send(method, query, body=b"", headers=()):
+        request = request_bytes(method, f"/{write.file}?{query}".encode(), headers, body)
+        response = manual.world.schedule.wait(manual.cluster.send("n1", request))
+        assert response.status == 200
+        return response
+
+    meta = (f"x-amz-meta-{WRITE_META}".encode(), b"%d" % write.number)
+    upload_id = parse_xml_tree(send(b"POST", "uploads", headers=[meta]).body).findtext("UploadId")
+    etag = send(b"PUT", f"uploadId={upload_id}&partNumber=1", body).etag
+    part = f"<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
+    completion = f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>"
+    with applied(PARTS_STAY):
+        send(b"POST", f"uploadId={upload_id}", completion.encode())
+        manual.world.run_for(2)
+    if has_restore:
+        manual.take_step("snapshot")
+        manual.take_step("restore")
+        manual.world.run_for(15)
+    manual.delete(write)
+    manual.check_space(write)
+    assert manual.list_violations() == ([] if has_restore else ["I31"])
+    assert manual.checks.excused["restored parts"] == has_restore
+
+
+def test_nothing_excuses_a_single_write_that_an_evicted_node_sets_aside():
+    """Known fault: without hints or a journal, the write looks like one that was deleted."""
+    manual = ManualRun(4, attrs.evolve(PLAIN, w=1), "eviction")
+    cluster = manual.cluster
+    first_writes = list(manual.ledger.writes("stored"))
+    manual.take_step("partition", 5)
+    uploads = [manual.ledger.add_file(manual.ledger.buckets[0]) for _ in range(4)]
+    for file in uploads:
+        manual.start_upload("n1", file)
+    manual.world.run_for(0.6)
+    manual.take_step("kill")  # The node has not noticed the partition yet, and has no hints.
+    assert manual.world.run_until(lambda: cluster.layout.list_fully_evicted(), 1, 60)
+    with sizes.using_sizes({sizes.JOURNAL: 1}):
+        for write in first_writes[:2]:
+            manual.delete(write)
+    cluster.powered_off.clear()
+    manual.world.run_for(20)
+    manual.check_files()
+    (drive,) = manual.checks.inspector.intact_contents({"n1": manual.drive})
+    writes = [write for write in manual.ledger.writes("stored") if write.number in drive.set_aside]
+    writes = [write for write in writes if write.file in uploads]
+    assert writes
+    assert manual.list_violations() == ["I1"] * len(writes)
+
+    problems = cluster.get_json("n1", "/v1/problems")["problems"]
+    (problem,) = (problem for problem in problems if problem["code"] == "files_set_aside")
+    assert any(remedy["command"].startswith("dynamo aside restore") for remedy in problem["do"])
+    assert set(writes) <= set(manual.restore_set_aside())
+    for write in writes:
+        path = f"/v1/buckets/plain/objects/{write.file.key}?r=3"
+        response = cluster.send("n2", request_bytes(b"GET", path.encode(), []))
+        assert manual.world.schedule.wait(response).body == write.body

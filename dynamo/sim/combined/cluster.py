@@ -127,6 +127,10 @@ class OperatedCluster:
             if self.layout.has_member(host) and self.directory_of(host).is_established
         ]
 
+    def has_lineage(self, lineage: int) -> bool:
+        """Return True if the established cluster has, or has had, this lineage."""
+        return lineage in self._lineages
+
     def pick_host(self) -> str:
         """Return any running host, as a load balancer without health checks does."""
         return self._rng.choice(self.running_hosts() or self.world.names[:1])

@@ -1,4 +1,4 @@
-"""Checks that a trial machine stays apart until the operator acts (I35), and takes a way out."""
+"""Checks which stores stay apart until the operator acts (I35), and takes a way out."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from dynamo.kernel.model.store_meeting import Veto
 from dynamo.sim.combined.cluster import DataDirectory, OperatedCluster
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.ledger import Ledger
+from dynamo.sim.combined.store_mistakes import MistakeLog
 
 CHECK_INTERVAL_S = 0.5
 CONSENT_ODDS = 0.6
@@ -38,17 +39,19 @@ class Trial:
 
 @attrs.define(eq=False)
 class CollisionWatch:
-    """Only a trial machine may be refused, or a stand-in whose files a merge would harm."""
+    """A store may be refused only for a trial machine, by a veto, or after several mistakes."""
 
     cluster: OperatedCluster
     ledger: Ledger
     checks: DurabilityChecker
+    mistake_log: MistakeLog
     trial: Trial | None = None
     _vetoes: dict[frozenset[int], Veto] = attrs.field(factory=dict)
 
     def start(self) -> None:
         """Check the running hosts now and periodically."""
         self.cluster.world.schedule.callLater(CHECK_INTERVAL_S, self.start)
+        self.mistake_log.observe(self._trial_host)
         if trial := self._find_running_trial():
             trial.has_served |= self.cluster.world.node(trial.host).view.joined
             if trial.is_configured and not trial.has_consent:
@@ -58,18 +61,58 @@ class CollisionWatch:
 
     def resolve(self) -> bool:
         """Take a way out if a host reports a collision."""
-        return self._resolve_trial() or self._resolve_veto()
+        return self._resolve_trial() or self._resolve_stand_in()
 
-    def _resolve_veto(self) -> bool:
-        """Let a stand-in join, with the settings of the established store."""
-        cluster = self.cluster
-        trial_host = self.trial.host if self.trial else ""
+    @property
+    def _trial_host(self) -> str:
+        return self.trial.host if self.trial else ""
+
+    def _resolve_stand_in(self) -> bool:
+        """Merge two stores that may stay apart, if the status advises it."""
         for host, other, address in self._list_refusals():
-            if self._find_veto(host, address) and trial_host not in (host, other):
-                kept = other if cluster.directory_of(other).is_established else host
-                consent = {"keep": kept, "address": address}
-                return cluster.request(host, "POST", "/v1/cluster/merge", consent).status == 202
+            is_accepted = self._find_veto(host, address) or self.mistake_log.has_several
+            view = self.cluster.world.node(host).view
+            # Such a node reports only the fault of its directory.
+            has_other_advice = view.admission.is_displaced or view.admission.is_outdated
+            if is_accepted and not has_other_advice and self._trial_host not in (host, other):
+                return self._read_way_out(host, address) and self._merge(host, other, address)
         return False
+
+    def _read_way_out(self, host: str, address: str) -> bool:
+        """Return True if a host that refuses a store advises a merge. It must, if it responds."""
+        problems = self.cluster.get_json(host, "/v1/problems").get("problems")
+        refusals = {(name, refused) for name, _, refused in self._list_refusals()}
+        if problems is None or (host, address) not in refusals:
+            return False
+        has_way_out = any(
+            problem["code"] == "store_collision" and remedy["command"].startswith("dynamo merge")
+            for problem in problems
+            for remedy in problem["do"]
+        )
+        message = f"{host} refuses the store at {address}, and names no way out."
+        self.checks.record_check("I35", "" if has_way_out else message)
+        return has_way_out
+
+    def _merge(self, host: str, other: str, address: str) -> bool:
+        """Keep the settings of the established store, and never those of a trial machine."""
+        cluster = self.cluster
+        trial_hosts = self._list_trial_hosts()
+        if self.trial and not trial_hosts.isdisjoint((host, other)):
+            self.trial.has_consent = True
+        keeps_other = cluster.directory_of(other).is_established or host in trial_hosts
+        consent = {"keep": other if keeps_other else host, "address": address}
+        return cluster.request(host, "POST", "/v1/cluster/merge", consent).status == 202
+
+    def _list_trial_hosts(self) -> set[str]:
+        """Return the running hosts of the trial machine's store, until that has merged."""
+        cluster = self.cluster
+        node = self.trial and self.trial.directory.last_node
+        return {
+            host
+            for host in cluster.running_hosts()
+            if node and cluster.world.node(host).view.layout.lineage == node.view.layout.lineage
+            if not cluster.directory_of(host).is_established
+        }
 
     def _resolve_trial(self) -> bool:
         cluster = self.cluster
@@ -170,7 +213,8 @@ class CollisionWatch:
                 if is_own and meeting.must_wait and veto.yielding_lineage == meeting.lineage:
                     yield f"{host} has stopped serving for its stand-in {other}."
             elif self.trial is None:
-                yield f"{host} refuses {other}, although no trial machine was added."
+                if not self.mistake_log.has_several:
+                    yield f"{host} refuses {other} without a veto, after at most one mistake."
             elif self._is_held_by_newcomer(host, self.trial):
                 yield f"{host} has stopped serving: {view.meetings.hold_reason}"
             elif view.joined and self._serves_and_refuses(other, host):
@@ -185,4 +229,7 @@ class CollisionWatch:
         world = self.cluster.world
         view = world.node(host).view
         address = world.node(other).view.gossip.swim.me.address
-        return view.joined and address in view.meetings.list_refused()
+        # One of them may have joined a vetoed store since it was refused.
+        lineages = frozenset((view.layout.lineage, world.node(other).view.layout.lineage))
+        is_refusing = address in view.meetings.list_refused()
+        return view.joined and is_refusing and lineages not in self._vetoes

@@ -15,6 +15,7 @@ from dynamo.sim.combined.collisions import CollisionWatch, Trial
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.faults import StepRunner
 from dynamo.sim.combined.ledger import Ledger
+from dynamo.sim.combined.store_mistakes import Mistake
 from dynamo.sim.world.disk import DriveSnapshot
 from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.world import Host
@@ -131,6 +132,7 @@ class DirectoryRunner(StepRunner):
             for snapshot in snapshots:
                 for name in snapshot.drives:
                     self._load(name, snapshot, name)
+        self._checks.record_restored_parts(hosts)
         for write in held_writes:
             message = f"No snapshot has {write}, although a hold was confirmed."
             self._checks.record_check("I1", message if write.loss_excuse else "")
@@ -167,6 +169,7 @@ class DirectoryRunner(StepRunner):
     def _unmount(self, host: str, step: PlannedFault) -> bool:
         """Restart a host on an empty directory, until its volume is mounted again."""
         cluster = self.cluster
+        self._collisions.mistake_log.add(Mistake.MISSING_VOLUME)
         cluster.kill(host)
         with cluster.destroying([host], since=inf):
             cluster.late_volumes[host] = cluster.drives[host]
@@ -287,6 +290,7 @@ class DirectoryRunner(StepRunner):
 
     def _run_stranger(self, name: str, seconds: float) -> None:
         cluster = self.cluster
+        self._collisions.mistake_log.add(Mistake.DUPLICATE_NODE)
         cluster.launch(name, hosts_of(cluster.members()))
         cluster.world.schedule.callLater(seconds, self._discard_stranger, name)
 

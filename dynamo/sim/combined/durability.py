@@ -21,6 +21,7 @@ from dynamo.sim.combined.truth import (
     DriveInspector,
     can_survive_host_failures,
     is_recoverable,
+    list_chunks_of_ended_uploads,
     select_repeated_purges,
 )
 from dynamo.sim.world.plan import Plan
@@ -65,6 +66,7 @@ class DurabilityChecker:
         """The removed writes that had disappeared from all drives before a fault."""
         self.revived_writes: dict[Write, None] = {}
         """Those of them that restored nodes have served. They may be set aside, but not erased."""
+        self.restored_part_chunks: set[bytes] = set()
         self._lost_removals: dict[Write, Excuse] = {}
         self._expired_writes: set[Write] = set()
         self._keys_on_lost_drives: set[str] = set()
@@ -141,6 +143,13 @@ class DurabilityChecker:
                 for drive in drives
             ):
                 write.informed_hosts.add(host)
+
+    def record_restored_parts(self, hosts: Collection[str]) -> None:
+        """Note the chunks of parts that a restore has brought back without their upload."""
+        drives = self.read_drives()
+        for drive in drives:
+            if host_of(drive.member) in hosts:
+                self.restored_part_chunks |= list_chunks_of_ended_uploads(drive, drives)
 
     def start(self) -> None:
         """Check the drives for data loss now, and periodically whenever their contents change."""
@@ -273,7 +282,7 @@ class DurabilityChecker:
             self.purged_writes[write] = None
         if write.stored_at == inf:  # Its acknowledgment may still arrive.
             write.damaged_at = inf
-        if inspector.has_lost_parts(number, drives_before, drives):
+        if has_lost_parts := inspector.has_lost_parts(number, drives_before, drives):
             self.revived_writes.pop(write, None)
         if write.informed_hosts or inspector.has_removal(number, drives_before):
             write.informed_hosts -= hosts
@@ -282,7 +291,7 @@ class DurabilityChecker:
         is_excusable = cause != "removal" or write.file.bucket.w == 1 or write.damaged_at > -inf
         if not is_excusable or write.stored_at == inf:
             return
-        if inspector.has_lost_parts(number, drives_before, drives):
+        if has_lost_parts:
             write.damaged_at = self._world.elapsed()
         # Unreferenced chunks from abandoned transfers do not count, since they expire.
         numbers = [number, *([write.successor.number] if write.successor else ())]

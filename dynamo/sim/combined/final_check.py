@@ -16,6 +16,7 @@ from dynamo.sim.combined.directories import FOREIGN_BUCKET
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.ledger import ClientFile, Excuse, Ledger, Setting, Write, existence_of
 from dynamo.sim.combined.remedies import SimulatedOperator
+from dynamo.sim.combined.truth import list_part_chunks
 from dynamo.sim.world.monitored_disk import MonitoredDrive
 from dynamo.sim.world.plan import PlannedBucket
 
@@ -171,12 +172,16 @@ class FinalCheck:
         drives = {name: self.cluster.drives[name] for name in world.running()}
         for drive in inspector.written_contents(drives):
             pins = world.node(drive.member).kernel.storage.records.pins
+            part_chunks = set().union(*list_part_chunks(drive).values())
+            restored_chunks = part_chunks & self.checks.restored_part_chunks
             for write in self.gone_writes:
                 chunks = inspector.list_own_chunks(write.number, drive)
                 if inspector.list_holders(write.number, [drive]):
                     yield write, None
                 elif chunks and all(map(pins.has_reader, chunks)):
                     yield write, Excuse.OPEN_DOWNLOAD
+                elif chunks and chunks <= restored_chunks:
+                    yield write, Excuse.RESTORED_PARTS
                 elif chunks:
                     yield write, self._find_row_excuse(drives[drive.member], chunks)
 

@@ -16,7 +16,7 @@ WRITE_META = "write"
 
 
 class Excuse(Enum):
-    """Why one write or setting is exempt from a check, quoted from `consistency.md`."""
+    """Why one write or setting is exempt from a check, quoted from the reference."""
 
     LAST_COPY_LOST = "All disks with a write fail or are emptied before it is re-replicated"
     LAST_COPY_CORRUPT = "The file stays listed."
@@ -30,6 +30,7 @@ class Excuse(Enum):
     MAJORITY_LOST = "Settings and revocations that only they had are lost."
     OPEN_DOWNLOAD = "Owners keep the chunks of a download for five minutes if they miss its end."
     CORRUPT_ROW = "may report wrong totals and keep unused chunks until it restarts"
+    RESTORED_PARTS = "Parts of an upload that ran during the snapshots can take space"
 
 
 @attrs.define(eq=False)

@@ -28,6 +28,7 @@ from dynamo.sim.combined.overlaps import OverlapRecorder
 from dynamo.sim.combined.plan import DAY_S, OPTIONS
 from dynamo.sim.combined.remedies import SimulatedOperator
 from dynamo.sim.combined.sizes import using_sizes
+from dynamo.sim.combined.store_mistakes import MistakeLog
 from dynamo.sim.combined.tolerance_check import ToleranceCheck
 from dynamo.sim.outcome import Outcome
 from dynamo.sim.world.plan import Plan
@@ -91,7 +92,7 @@ class CombinedRun:
         self._cluster = cluster = OperatedCluster(world, plan.chunk_bytes)
         self._client = client = FileClient(cluster, ledger, plan)
         self._checks = checks = DurabilityChecker(cluster, ledger, tally, plan)
-        self._collisions = collisions = CollisionWatch(cluster, ledger, checks)
+        self._collisions = collisions = CollisionWatch(cluster, ledger, checks, MistakeLog(cluster))
         self._mover = MoveClient(cluster, ledger, checks, plan)
         self._deleter = BulkDeleteClient(cluster, ledger, checks, plan)
         self._clients = client, self._mover, self._deleter

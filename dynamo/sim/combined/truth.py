@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from itertools import combinations
 
@@ -9,6 +10,7 @@ import attrs
 
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.formats.fragments import Fragment
+from dynamo.kernel.model.formats.upload_names import marker_key
 from dynamo.kernel.model.formats.versions import NULL, version_id_of
 from dynamo.kernel.model.purge_evidence import JournalRound, unpack_entries
 from dynamo.kernel.model.record import Record, Version
@@ -29,6 +31,8 @@ from dynamo.sim.world.memory_tables import StoreView
 from dynamo.sim.world.monitored_disk import MonitoredDrive
 
 Chunks = tuple[bytes, ...]
+
+_PART_KEY = re.compile(rb"([^\0]+)\0part/(\w+)/\d+")
 
 
 @attrs.frozen
@@ -277,6 +281,30 @@ def select_repeated_purges(drive: DriveContents, late_drive: DriveContents) -> D
         if journal_round.generation in generations and position not in late_drive.rounds:
             purges.add_round(journal_round)
     return purges
+
+
+def list_part_chunks(drive: DriveContents) -> dict[bytes, set[bytes]]:
+    """Return the chunks of a drive's uploaded parts, by the key of their upload's marker."""
+    chunks: dict[bytes, set[bytes]] = {}
+    for key, records in drive.records.items():
+        if match := _PART_KEY.fullmatch(key):
+            marker = marker_key(match[1].decode(), match[2].decode()).encode()
+            chunks.setdefault(marker, set()).update(*(r.chunk_digests() for r in records))
+    return chunks
+
+
+def list_chunks_of_ended_uploads(
+    drive: DriveContents, drives: Sequence[DriveContents]
+) -> set[bytes]:
+    """Return the chunks of a drive's parts whose marker is missing, or deleted on any drive."""
+    chunks: set[bytes] = set()
+    for marker, part_chunks in list_part_chunks(drive).items():
+        records = [
+            r for d in drives for r in (*d.records.get(marker, ()), *d.journal.get(marker, ()))
+        ]
+        if not (records and all(record.siblings() for record in records)):
+            chunks |= part_chunks
+    return chunks
 
 
 def _walk_records(view: StoreView) -> Iterator[tuple[bytes, StoredRecord]]:
