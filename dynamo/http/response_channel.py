@@ -204,7 +204,7 @@ class ResponseChannel(Protocol):
 
     def can_write_directly(self) -> bool:
         """Return True if the caller may bypass this channel and write directly to the socket."""
-        return self.writer is not None and self._writer.is_drained and not self._is_first_byte_sent
+        return self.writer is not None and self.writer.is_drained and not self._is_first_byte_sent
 
     def find_socket(self) -> Any:
         """Return the socket, or None in tests without one."""
