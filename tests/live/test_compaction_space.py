@@ -10,7 +10,7 @@ from itertools import count
 import pytest
 import pytest_twisted
 
-from dynamo.kernel.storage.disk.disk import PREALLOCATED_BYTES
+from dynamo.kernel.storage.disk.disk import PREALLOCATED_BYTES, RESERVE_BYTES
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.transaction import frees_space
 from tests.live.test_compaction import BUCKET, SMALL, send_all
@@ -66,10 +66,10 @@ def test_deletes_work_if_another_program_fills_the_disk(route, moment, disk):
         assert engine.commit([tombstones]) == [None]
 
 
-async def store_and_delete_half(cluster, numbers):
+async def store_and_delete(cluster, numbers, deleted_numbers):
     await require(cluster, "PUT", BUCKET)
     assert set(await send_all(cluster, "PUT", numbers, SMALL)) == {200}
-    assert max(await send_all(cluster, "DELETE", numbers[1::2])) < 300
+    assert max(await send_all(cluster, "DELETE", deleted_numbers)) < 300
 
 
 async def check_files(cluster):
@@ -98,7 +98,7 @@ async def await_files(cluster):
 
 async def lend_spare(cluster, disk):
     """Fill the disk of a node whose small files are half deleted, and stop it with a spare."""
-    await store_and_delete_half(cluster, range(200))
+    await store_and_delete(cluster, range(200), range(1, 200, 2))
     leave_free(disk, 10 * MIB)
     advice = await find_advice(cluster, "compaction_blocked")
     cluster["n1"].kill()
@@ -202,12 +202,13 @@ async def test_a_missing_spare_is_named_and_accepting_its_loss_deletes_nothing(t
 async def test_a_compaction_gives_its_space_to_an_upload(processes, tmp_path, disk):
     cluster = Cluster(tmp_path, ["n1"], {**SMALL_RING, "node": {"processes": processes}})
     async with running(cluster, ROOT):
-        await store_and_delete_half(cluster, range(1000))
-        leave_free(disk, (64 + 70) * MIB)
+        # Each copy takes 36 MiB and frees 15 MiB, which is less than the upload leaves.
+        await store_and_delete(cluster, range(850 * processes), range(250 * processes))
+        leave_free(disk, RESERVE_BYTES + 60 * MIB)
 
         async def is_copying():
             return list(disk.glob("**/data.mdb.compacting/data.mdb"))
 
-        video = body_of(65 * MIB)
+        video = body_of(36 * MIB)
         await until(is_copying, "a compaction begins", pause=0.005)
         await require(cluster, "PUT", f"{BUCKET}/objects/video", video)
