@@ -114,6 +114,15 @@ def test_a_writer_may_publish_only_its_own_folder_and_keeps_its_policy(store, ha
     assert store.as_app("GET /box/a").status == (200 if has_policy else 403)
 
 
+def test_the_second_command_covers_the_folder_also_for_an_id_like_an_option(store):
+    store.make_key("odd", id="-odd", secret="odd-secret")
+    key = {"Authorization": "Bearer -odd.odd-secret"}
+    command = store.refusal("PUT /box/in/a", key).split("`")[3]
+    store.succeed(command.removeprefix("dynamo "))
+    assert store.as_app("PUT /box/in/b", key).status == 200
+    assert store.as_app("PUT /box/inner", key).status == 403
+
+
 def test_an_imported_policy_is_not_to_be_replaced(store):
     policies = {"p": json.dumps(document(allow("PutObject", "box/*")))}
     imported = {"secret": "app-secret", "user": "ann", "policies": policies}
@@ -160,3 +169,5 @@ def test_a_wrong_signature_names_the_signed_headers_without_their_values(store):
     message = store.ask("GET", "/box/a", b"", {**headers, "x-tenant": "rewritten"}).text("Message")
     assert message.endswith("has signed host, x-amz-content-sha256, x-amz-date and x-tenant.")
     assert "rewritten" not in message
+    link = signer.link("GET", "/box/a", now).replace("Headers=host", "Headers=host%3B%00%3C")
+    assert store.ask("GET", link).text("Message").endswith("has signed host and \\x00<.")

@@ -19,8 +19,8 @@ def list_grant_warnings(bucket: str, prefix: str) -> list[ChangeWarning]:
         return [ChangeWarning("no_effect", "prefix", message)]
     if prefix and not prefix.endswith("/"):
         message = (
-            f"The grant on {path} covers every name that begins with it, such as {path}0/. For the "
-            f"folder alone, replace it with one that ends in a slash: {path}/"
+            f"The grant on {path} covers every name that begins with it, such as {path}0/. If you "
+            f"mean a folder, replace it with one that ends in a slash: {path}/"
         )
         return [ChangeWarning("opens_more", "prefix", message)]
     return []

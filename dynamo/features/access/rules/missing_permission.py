@@ -41,12 +41,17 @@ def describe_missing_permission(table: AccessTable, operation: AccessOperation) 
     grant = _find_narrowest_grant(operation)
     if not decide(table.with_grant(grant), operation).is_allowed:
         return None
-    place = f"{operation.bucket.name}/{grant.prefix}" if grant.prefix else operation.bucket.name
-    command = f"`dynamo key allow {quote(grant.key_id)} --{grant.right} {quote(place)}`"
+    command = _format_grant_command(grant, operation.bucket.name)
+    if grant.prefix and not grant.prefix.endswith("/"):
+        folder = replace(grant, prefix=_folder_of(grant.prefix))
+        return (
+            f"the {grant.right} permission for this name (`{command}`), or for the whole "
+            f"{'folder' if folder.prefix else 'bucket'} "
+            f"(`{_format_grant_command(folder, operation.bucket.name)}`)"
+        )
     if grant.right != "owner":
-        extent = " for this name or its folder" if grant.prefix[-1:] not in ("", "/") else ""
-        return f"the {grant.right} permission{extent} ({command})"
-    ownership = f"the owner's permission ({command})"
+        return f"the {grant.right} permission (`{command}`)"
+    ownership = f"the owner's permission (`{command}`)"
     if operation.action not in ACTIONS or not _is_editable(policy_of(table, grant.key_id)):
         return ownership
     statement = _describe_statement(table, operation, grant.key_id)
@@ -69,8 +74,23 @@ def _find_narrowest_grant(operation: AccessOperation) -> Right:
     prefix = "" if right == "owner" else operation.key
     bytes_max = min(PREFIX_BYTES_MAX, NAME_BYTES_MAX - len(grant.entry_name.encode()))
     while prefix and not (prefix.isprintable() and len(prefix.encode()) <= bytes_max):
-        prefix = prefix[: prefix.rfind("/", 0, -1) + 1]
+        prefix = _folder_of(prefix)
     return replace(grant, prefix=prefix)
+
+
+def _folder_of(name: str) -> str:
+    return name[: name.rfind("/", 0, -1) + 1]
+
+
+def _format_grant_command(grant: Right, bucket: str) -> str:
+    place = f"{bucket}/{grant.prefix}" if grant.prefix else bucket
+    return _format_key_command("allow", grant.key_id, f"--{grant.right} {quote(place)}")
+
+
+def _format_key_command(verb: str, key_id: str, *options: str) -> str:
+    """Return a command in which an ID that begins with a hyphen is not taken for an option."""
+    words = (*options, "--", quote(key_id)) if key_id[0] == "-" else (quote(key_id), *options)
+    return " ".join(("dynamo key", verb, *words))
 
 
 def _is_editable(policy: KeyPolicy | None) -> bool:
@@ -83,7 +103,7 @@ def _describe_statement(table: AccessTable, operation: AccessOperation, key_id: 
     action = f"s3:{operation.action}"
     resource = f"arn:aws:s3:::{_format_resource(table, operation)}"
     statement = {"Effect": "Allow", "Action": action, "Resource": resource}
-    command = f"dynamo key policy {quote(key_id)}"
+    command = _format_key_command("policy", key_id)
     if policy_of(table, key_id) is None:
         document = quote(json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
         return f"{action} in the key's policy (`printf %s {document} | {command} -`)"
