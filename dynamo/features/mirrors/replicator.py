@@ -241,15 +241,7 @@ class Replicator:
             by_rule.setdefault(choose_rule(self.mirror, rules, file.key), []).append(file)
         mismatches: dict[str, Mismatch] = {}
         for rule, rule_files in by_rule.items():
-            # In an unversioned bucket, a plain delete takes the place of a delete marker.
-            is_plain = rule.deletes == "markers" and not versioning_of(self.bucket.properties)
-            since_ms = max(rule.deletes_since_ms, self.mirror.deletes_since_ms)
-            rule_guard = attrs.evolve(
-                guard,
-                deletes="all" if is_plain else rule.deletes,
-                deletes_since_ms=since_ms,
-                is_two_way=self.is_two_way,
-            )
+            rule_guard = self._apply_rule(guard, rule)
             source = self._open_source(rule_guard, sends=task in ("follow", "repair"))
             sync: ClusterSyncBatch | S3SyncBatch
             if capabilities.greeting is None:
@@ -280,6 +272,17 @@ class Replicator:
                 self._recheck_at = 0.0
                 raise
         return mismatches
+
+    def _apply_rule(self, guard: OverwriteGuard, rule: MirrorRule) -> OverwriteGuard:
+        """Return the guard with the delete settings of a rule."""
+        # In an unversioned bucket, a plain delete takes the place of a delete marker.
+        is_plain = rule.deletes == "markers" and not versioning_of(self.bucket.properties)
+        return attrs.evolve(
+            guard,
+            deletes="all" if is_plain else rule.deletes,
+            deletes_since_ms=max(rule.deletes_since_ms, self.mirror.deletes_since_ms),
+            is_two_way=self.is_two_way,
+        )
 
     async def fetch_copies(
         self, key: str, copies: Sequence[TargetCopy], guard: OverwriteGuard

@@ -395,10 +395,7 @@ class MirrorSender:
         failures = {
             key: mismatch for key, mismatch in mismatches.items() if mismatch.difference == "failed"
         }
-        gap_keys = {key for key, mismatch in mismatches.items() if mismatch.is_gap}
-        findings.close_gaps({file.key for file in files} - gap_keys - failures.keys())
-        # In a bucket with siblings, a waiting delete needs no tombstone.
-        findings.add_gaps(key for key in gap_keys if not is_waiting(key))
+        self._update_gaps({file.key for file in files} - failures.keys(), mismatches, is_waiting)
         due_keys = [
             key for key, mismatch in mismatches.items() if mismatch.is_due and not is_waiting(key)
         ]
@@ -442,6 +439,15 @@ class MirrorSender:
         return files + [
             FileToSync(key) for key in unlisted_keys if page.next is None or key <= page.next
         ]
+
+    def _update_gaps(
+        self, keys: set[str], mismatches: dict[str, Mismatch], is_waiting: Callable[[str], bool]
+    ) -> None:
+        """Record for which of these compared files a delete may have been missed."""
+        gap_keys = {key for key, mismatch in mismatches.items() if mismatch.is_gap}
+        self._findings.close_gaps(keys - gap_keys)
+        # In a bucket with siblings, a waiting delete needs no tombstone.
+        self._findings.add_gaps(key for key in gap_keys if not is_waiting(key))
 
     def _record_lost_copies(
         self, page: PairedListingPage, due_mismatches: dict[str, Mismatch], now_ms: int

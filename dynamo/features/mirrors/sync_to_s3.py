@@ -305,21 +305,8 @@ class S3SyncBatch:
                 if mismatch is not None and not (attempt or self._is_dry_run):
                     labels[index] = _FLAWED
         # A damaged version that the target has stays in the plan, which would otherwise erase it.
-        wanted_labels = [
-            _history_label(original)
-            for original in copyable_versions
-            if original.id not in damaged_ids or any(copy.id == original.id for _, copy in copies)
-        ]
-        plan = plan_versions(
-            omit_dropped_markers(
-                wanted_labels,
-                labels,
-                has_tried=bool(attempt) or self._is_dry_run,
-            ),
-            labels,
-            copies_deletes=self.guard.deletes != "none",
-            fills_past=self._should_backfill(copyable_versions),
-        )
+        skipped_ids = damaged_ids - {copy.id for _, copy in copies}
+        plan = self._make_plan(copyable_versions, skipped_ids, labels, attempt)
         has_deletes = bool(plan.removed) or plan.added[-1:] == [MARKER]
         if has_deletes and not file.may_delete():
             await self._apply_plan(key, plan.without_deletes(), by_label, listing)
@@ -337,6 +324,19 @@ class S3SyncBatch:
         if len(copyable_versions) < len(live_versions):
             raise DeliveryFailed(CUSTOMER_KEY_MESSAGE)
         return merge_mismatches(unresolved, flaw) if flaw else unresolved, True
+
+    def _make_plan(
+        self, originals: list[SourceVersion], skipped_ids: set[str], labels: list[str], attempt: int
+    ) -> VersionSyncPlan:
+        """Plan the changes to a target history with these `labels`."""
+        wanted_labels = [_history_label(each) for each in originals if each.id not in skipped_ids]
+        has_tried = bool(attempt) or self._is_dry_run
+        return plan_versions(
+            omit_dropped_markers(wanted_labels, labels, has_tried=has_tried),
+            labels,
+            copies_deletes=self.guard.deletes != "none",
+            fills_past=self._should_backfill(originals),
+        )
 
     def _should_backfill(self, originals: Sequence[SourceVersion]) -> bool:
         """Return True to backfill versions older than the target's oldest one."""
