@@ -183,7 +183,7 @@ class Replicator:
     @property
     def is_two_way(self) -> bool:
         """True if the target bucket had mirrors of its own when it was last probed."""
-        greeting = self._capabilities and self._capabilities.greeting
+        greeting = None if self._capabilities is None else self._capabilities.greeting
         return greeting is not None and greeting.has_mirrors
 
     @property
