@@ -54,7 +54,8 @@ class LongWait:
     target: MirrorSite
     rng: Random
     has_versions: bool
-    is_two_way: bool = False
+    is_two_way: bool
+    is_sloppy: bool
 
     def play(self, cause: str, wait_s: float) -> str:
         """Return "delivered" or "reported". Raise `MirrorViolation` if it is neither."""
@@ -182,11 +183,20 @@ class LongWait:
         is_idle = status["state"] == "failing" and not status["waiting"]
         return is_idle and bool(status["gap_keys"] or (self.is_two_way and status["gap_ms"]))
 
+    def _delete_leftovers(self) -> None:
+        """Delete on the target what a repair leaves, because its read may have been stale."""
+        versions = set(self.target.list_versions(FOLDER)) - set(self.source.list_versions(FOLDER))
+        for key, version_id, _ in sorted(versions):
+            query = f"?versionId={version_id}" if self.has_versions else ""
+            self.target.request_with_retries("DELETE", f"/{BUCKET}/{key}{query}")
+
     def _follow_advice(self) -> None:
         """Do what `dynamo mirror verify --repair` does, which must close the gap."""
         source = self.source
         source.world.run_for(PAUSE_S)
         source.run_mirror_action("verify", {"repair": True})
+        if self.is_two_way and self.is_sloppy:
+            self._delete_leftovers()
         source.run_mirror_action("resume", {})
         source.wait_until(self._is_up_to_date, "A repair does not close the gap")
         if surplus := self._list_surplus():

@@ -360,6 +360,7 @@ class MirrorScenario:
             self._wait_rng,
             has_versions=self.setup.bucket_type == "versions",
             is_two_way=self.setup.mode == "both ways",
+            is_sloppy=self._quorum == "sloppy",
         )
         self.event_counts[f"long waits {wait.play(cause, wait_s)}"] += 1
 

@@ -28,7 +28,8 @@ _MESSAGES = TargetMessages(
     "`dynamo mirror rm`.",
     if_refusing="Fix the cause, then run `dynamo mirror resume BUCKET` to retry the files now.",
     after_gap="List the differences with `dynamo mirror verify BUCKET`. If those files were "
-    "deleted on purpose, run it again with --repair, which deletes them on the target.",
+    "deleted on purpose, run it again with --repair, which deletes them on the target. If it "
+    "leaves any, delete them there yourself.",
 )
 
 
