@@ -201,10 +201,8 @@ class S3Api:
         sub_resources = self._operations.sub_resources_of(call) if call.query else []
         operation = self._operations.find(call, sub_resources)
         handler = operation.handler
-        action = operation.action
+        action = _resolve_action(call, operation.action)
         request.operation = _resolve_operation_name(call, operation.name)
-        if call.query.get("versionId"):
-            action = VERSION_ACTIONS.get(action, action)
         if sub_resources:
             require_signed_subresources(request.head.query, sub_resources)
         creates_bucket = handler is buckets.create_bucket
@@ -239,6 +237,10 @@ class S3Api:
             if is_change and call.access.is_guest_writer(call.bucket, call.key):
                 await call.access.load_file_owner(call.bucket, call.key)
         return handler
+
+
+def _resolve_action(call: S3Call, action: str) -> str:
+    return VERSION_ACTIONS.get(action, action) if call.query.get("versionId") else action
 
 
 def _resolve_operation_name(call: S3Call, name: str) -> str:
