@@ -169,5 +169,5 @@ def test_a_wrong_signature_names_the_signed_headers_without_their_values(store):
     message = store.ask("GET", "/box/a", b"", {**headers, "x-tenant": "rewritten"}).text("Message")
     assert message.endswith("has signed host, x-amz-content-sha256, x-amz-date and x-tenant.")
     assert "rewritten" not in message
-    link = signer.link("GET", "/box/a", now).replace("Headers=host", "Headers=host%3B%00%3C")
-    assert store.ask("GET", link).text("Message").endswith("has signed host and \\x00<.")
+    link = signer.link("GET", "/box/a", now).replace("Headers=host", "Headers=host%3B%1B%3C")
+    assert store.ask("GET", link).text("Message").endswith("has signed host and \\x1b<.")
