@@ -53,13 +53,7 @@ class VersionDeletion:
         """Delete the version, if it exists. Return True if it was a delete marker."""
         coordinator = self.coordinator
         precondition = self.condition
-        if precondition is not None and self._is_mutable_null_version(
-            coordinator.buckets.table.get(self.bucket).properties
-        ):
-            raise UnsupportedFeature(
-                "A conditional delete cannot target the null version, which writes can replace. "
-                "Omit the version ID."
-            )
+        self._check_condition_supported()
         attempt = read_idempotent_attempt(self.request)
         client_left = require_recent_read(coordinator.clock, self.request.check_client_left)
         try:
@@ -70,12 +64,7 @@ class VersionDeletion:
                 (await coordinator.find_bucket(self.bucket)).properties
             ):
                 raise
-            client_left = self.request.check_client_left
-            if self.only_if_old:
-                client_left = require_recent_read(coordinator.clock, client_left)
-                await self._require_old(None)
-            with suppress(ResultReplaced):  # An earlier attempt succeeded.
-                await self._send_delete(client_left)
+            await self._delete_unreadable()
             return False
         version = next(iter(read_result.record.siblings()), None)
         if version is None:
@@ -86,14 +75,13 @@ class VersionDeletion:
             await self._require_old(version)
         self.require_unlocked(version)
         properties = read_result.bucket.properties
-        # `remove_version` deletes only the version that was checked, and spares an overwrite.
         is_conditional = precondition is not None or self.only_if_old
         with suppress(ResultReplaced):
             if not is_conditional and self._is_mutable_null_version(properties):
                 # The null version cannot be locked here, but can be overwritten. A delayed attempt
                 # of this request must not delete its replacement.
                 await self._send_delete(client_left)
-            else:
+            else:  # This deletes only the version that was checked, and spares an overwrite.
                 await remove_version(
                     coordinator,
                     read_result,
@@ -107,6 +95,23 @@ class VersionDeletion:
         if supports_object_lock(properties):
             await self._verify_deleted()
         return False
+
+    def _check_condition_supported(self) -> None:
+        if self.condition is not None and self._is_mutable_null_version(
+            self.coordinator.buckets.table.get(self.bucket).properties
+        ):
+            raise UnsupportedFeature(
+                "A conditional delete cannot target the null version, which writes can replace. "
+                "Omit the version ID."
+            )
+
+    async def _delete_unreadable(self) -> None:
+        client_left: Callable[[], bool] = self.request.check_client_left
+        if self.only_if_old:
+            client_left = require_recent_read(self.coordinator.clock, client_left)
+            await self._require_old(None)
+        with suppress(ResultReplaced):  # An earlier attempt succeeded.
+            await self._send_delete(client_left)
 
     async def _find_version(self) -> ReadResult:
         """Read the version. Raise `QuorumNotMet` if it may exist only on an unresponsive owner.
