@@ -1,8 +1,13 @@
-"""A pytest plugin that collects the tests once, and forks for each mutant."""
+"""Runs collected tests against mutants, each in a forked process.
+
+All limits count CPU time, so the load of the machine changes no result.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import gc
+import importlib
 import multiprocessing
 import os
 import resource
@@ -11,119 +16,154 @@ import sys
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from typing import NamedTuple
 
 import pytest
-from hypothesis import Phase, settings
 
 from tests.mutants.generated.generate import Mutant
 
 MEMORY_BYTES = 2 << 30
-SILENCE_S = 300
-"""The time after which a test counts as deadlocked. Endless loops are stopped by CPU time."""
+IDLE_PERIOD_S, IDLE_CPU_S = 30, 0.005
+"""A test is deadlocked if it uses less CPU time in such a period. A starved one still gets more."""
+
+
+class Trace(NamedTuple):
+    """What a test does without mutations."""
+
+    cpu_s: float
+    lines: dict[str, set[int]]
+    """The lines that it runs, by file."""
+
+    imports: list[str]
 
 
 class Runner:
-    """Runs the tests that call each mutant's function, and lists the mutants that pass them."""
-
-    def __init__(self, mutants: list[Mutant]) -> None:
-        self.mutants = mutants
-        self.survivors: list[Mutant] = []
-        self._items: list[pytest.Item] = []
-        self._cpu_s: list[float] = []
-        self._is_mutated = False
-
-    def pytest_sessionstart(self) -> None:
-        settings.register_profile(
-            "no shrinking", settings(), phases=[Phase.explicit, Phase.generate]
-        )
-        settings.load_profile("no shrinking")
-
-    @pytest.hookimpl(tryfirst=True)
-    def pytest_runtest_makereport(self, call: pytest.CallInfo) -> None:
-        if (
-            self._is_mutated
-            and call.excinfo
-            and not call.excinfo.errisinstance(pytest.skip.Exception)
-        ):
-            os._exit(1)  # A report would take longer than the test.
-
-    def pytest_runtestloop(self, session: pytest.Session) -> bool:
-        self._items = session.items
+    def __init__(self, session: pytest.Session, files: set[str]) -> None:
+        """Run all tests without mutations, to learn which lines of `files` each one runs."""
+        self._items = {item.nodeid: item for item in session.items}
+        self._kills = defaultdict[object, Counter[str]](Counter)
         gc.freeze()  # Otherwise the first collection of each child would copy the whole heap.
-        callers = defaultdict[str, list[int]](list)
-        for index, (cpu_s, called) in enumerate(run_forked(self._trace_tests)):
-            self._cpu_s.append(cpu_s)
-            for name in called:
-                callers[name].append(index)
-        if session.testsfailed or not self._items or len(self._cpu_s) < len(self._items):
-            pytest.exit("The tests do not pass without mutations.")
-        used = sorted(set[int]().union(*callers.values()), reverse=True)
-        if None not in list(run_forked(self._test_mutant, None, used)):
-            pytest.exit("The tests fail in another order, so they would seem to catch any mutant.")
-        kills = defaultdict[str, Counter[int]](Counter)
-        for mutant in self.mutants:
-            name = mutant.function.__code__.co_qualname
-            tests = sorted(callers[name], key=lambda i: self._cpu_s[i] / (0.1 + kills[name][i]))
-            progress = list(run_forked(self._test_mutant, mutant, tests))
-            if not progress:
-                pytest.exit(f"This mutant of {name} cannot be applied: {mutant.change}")
-            if progress[-1] is None:
-                self.survivors.append(mutant)
-            else:
-                kills[name][progress[-1]] += 1
-        return True
+        self._traces: dict[str, Trace] = dict(run_forked(self._trace_tests, files))
+        if failed := next((test for test in self._items if test not in self._traces), None):
+            pytest.exit(f"{failed} fails without mutations.", returncode=1)
+        for trace in self._traces.values():
+            for name in trace.imports:
+                with contextlib.suppress(ImportError):
+                    importlib.import_module(name)  # Otherwise each child would import it.
+        gc.freeze()
 
-    def _trace_tests(self) -> Iterator[tuple[float, set[str]]]:
-        """Yield each test's CPU time and the module's functions that it calls, until one fails."""
-        path = self.mutants[0].function.__code__.co_filename
-        called = set[str]()
+    def find_catching_test(self, mutant: Mutant, among: list[str], likely: str = "") -> str | None:
+        """Return the first test that fails with the mutant, or None if it survives.
 
-        def trace(frame, event, argument) -> None:
-            if frame.f_code.co_filename == path:
-                called.add(frame.f_code.co_qualname)
+        The order is `likely`, then the cheap tests and those that have caught similar mutants.
+        """
+        file = mutant.function.__code__.co_filename
+        prefixes = tuple(name + separator for name in among for separator in ("/", "::", "["))
+        in_function, in_statement = self._kills[mutant.function], self._kills[file, mutant.lines]
+        costs = {
+            test: trace.cpu_s / (0.1 + in_function[test] + 5 * in_statement[test])
+            for test, trace in self._traces.items()
+            if not trace.lines[file].isdisjoint(mutant.lines)
+            and (test in among or test.startswith(prefixes))
+        }
+        test = self._find_failure(mutant, sorted(costs, key=lambda t: (t != likely, costs[t])))
+        if test is not None:
+            in_function[test] += 1
+            in_statement[test] += 1
+        return test
 
-        for item in self._items:
-            called.clear()
-            began = time.process_time()
-            sys.settrace(trace)
-            item.ihook.pytest_runtest_protocol(item=item, nextitem=None)
-            if item.session.testsfailed:
-                print(f"{item.nodeid} fails.", file=sys.stderr)
-                return
-            yield time.process_time() - began, called
+    def check_independence(self) -> None:
+        """Fail if a test that has caught a mutant needs the tests before it."""
+        catching = set[str]().union(*self._kills.values())
+        tests = [test for test in reversed(self._items) if test in catching]
+        if failed := self._find_failure(None, tests):
+            reason = f"{failed} fails in another order, so it seems to catch any mutant."
+            pytest.exit(reason, returncode=1)
 
-    def _test_mutant(self, mutant: Mutant | None, tests: list[int]) -> Iterator[int | None]:
-        """Yield each test's index before it runs, and None if all have passed."""
+    def _find_failure(self, mutant: Mutant | None, tests: list[str]) -> str | None:
+        progress = list(run_forked(self._run_tests, mutant, tests)) if tests else [None]
+        if not progress:
+            pytest.exit(f"This mutant cannot be applied: {mutant.name}", returncode=1)
+        return progress[-1]
+
+    def _trace_tests(self, files: set[str]) -> Iterator[tuple[str, Trace]]:
+        """Yield the trace of each test, until one fails."""
+
+        def trace_line(frame, event, argument) -> Callable:
+            lines[frame.f_code.co_filename].add(frame.f_lineno)
+            return trace_line
+
+        def trace_call(frame, event, argument) -> Callable | None:
+            return trace_line if frame.f_code.co_filename in files else None
+
+        for test, item in self._items.items():
+            lines = defaultdict[str, set[int]](set)
+            imported, began = len(sys.modules), time.process_time()
+            sys.settrace(trace_call)
+            _run_or_exit(item)
+            sys.settrace(None)
+            yield test, Trace(time.process_time() - began, lines, list(sys.modules)[imported:])
+
+    def _run_tests(self, mutant: Mutant | None, tests: list[str]) -> Iterator[str | None]:
+        """Yield each test before it runs, and None if all have passed."""
         if mutant is not None:
             mutant.apply()
             os.dup2(1, 2)  # Discards the tracebacks that Twisted logs for the mutant.
-        self._is_mutated = True
         resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES, MEMORY_BYTES))
-        for index in tests:
-            yield index
-            signal.setitimer(signal.ITIMER_PROF, 2 + 5 * self._cpu_s[index])
-            item = self._items[index]
-            item.ihook.pytest_runtest_protocol(item=item, nextitem=None)
+        for test in tests:
+            yield test
+            signal.setitimer(signal.ITIMER_PROF, 2 + 5 * self._traces[test].cpu_s)
+            _run_or_exit(self._items[test])
         yield None
 
 
+class _ExitOnFailure:
+    """A plugin that ends the process at a failure. A report would take longer than the test."""
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_runtest_makereport(self, call: pytest.CallInfo) -> None:
+        if call.excinfo and not call.excinfo.errisinstance(pytest.skip.Exception):
+            os._exit(1)
+
+
+EXIT_ON_FAILURE = _ExitOnFailure()
+
+
+def _run_or_exit(item: pytest.Item) -> None:
+    item.ihook.pytest_runtest_protocol(item=item, nextitem=None)
+
+
+def _exit_when_deadlocked() -> None:
+    last_cpu_s = time.process_time()
+
+    def check(signal_number, frame) -> None:
+        nonlocal last_cpu_s
+        if time.process_time() - last_cpu_s < IDLE_CPU_S:
+            os._exit(1)
+        last_cpu_s = time.process_time()
+
+    signal.signal(signal.SIGALRM, check)
+    signal.setitimer(signal.ITIMER_REAL, IDLE_PERIOD_S, IDLE_PERIOD_S)
+
+
 def run_forked(generate: Callable[..., Iterable], *arguments) -> Iterator:
-    """Yield what `generate` yields in a child process, until that ends or hangs."""
+    """Yield what `generate` yields in a child process, until that ends."""
     reader, writer = multiprocessing.Pipe(duplex=False)
 
     def send() -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+        _exit_when_deadlocked()
         for value in generate(*arguments):
             writer.send(value)
+        os._exit(0)  # Threads that a test has left behind would delay the exit.
 
     child = multiprocessing.get_context("fork").Process(target=send)
     child.start()
     writer.close()
     try:
-        while reader.poll(SILENCE_S):
-            yield reader.recv()
-    except EOFError:
-        pass
+        with contextlib.suppress(EOFError):
+            while True:
+                yield reader.recv()
     finally:
         child.kill()
         child.join()
