@@ -12,7 +12,7 @@ from dynamo.kernel.model.formats.entries import (
     permissions_prefix,
 )
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
-from dynamo.kernel.model.merge_conflicts import MergeFacts
+from dynamo.kernel.model.merge_conflicts import MergeFacts, combine_buckets, read_conflict
 from dynamo.kernel.model.merged_settings import Terms, read_settings
 from dynamo.kernel.model.reconciliation import RETENTION_MS
 from dynamo.kernel.model.table_merge import (
@@ -27,7 +27,7 @@ from dynamo.kernel.model.table_merge import (
     preview_table,
     select_revoked_unasked,
 )
-from tests.kernel.model.test_merge_conflicts import DEFAULT_N, create
+from tests.kernel.model.test_merge_conflicts import DEFAULT_N, create, describe, edit, merge
 from tests.support.bucket_tables import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
 
 TRUST_RULE = play(TRUST_PREFIX + "ci", "c", INTERIM_MS)
@@ -138,3 +138,42 @@ def test_a_creation_in_flight_that_the_record_lists_is_retained_from_now():
     established, interim = play("b", "cpc", REAL_MS), play("b", "c", INTERIM_MS)
     guarded = plan([established], [interim]).rules.guard(established, interim, NOW_MS)
     assert [old.until_ms for old in guarded.retained] == [NOW_MS + RETENTION_MS]
+
+
+def test_a_repeated_merge_keeps_the_younger_value_after_the_older_one_has_changed():
+    older = create(REAL_MS, lifecycle="a")
+    merged = merge(older, create(INTERIM_MS, lifecycle="b"))
+    changed = edit(older, REAL_MS + 1, lifecycle="c")
+    result = combine_buckets(changed, merged, merged.last_ballot, MergeFacts(DEFAULT_N))
+    assert describe(result) == ({}, [("lifecycle", "c", "b", None)])
+
+
+def test_settings_that_overrule_are_stamped_just_after_both_buckets():
+    older, younger = create(REAL_MS, lifecycle="a"), create(INTERIM_MS)
+    facts = MergeFacts(DEFAULT_N, terms=Terms.CONSENT)
+    result = combine_buckets(older, younger, younger.stamp, facts)
+    assert read_conflict(result.properties).stamp == younger.stamp + 1
+
+
+@pytest.mark.parametrize("other_rule", ["a", "b"])
+def test_a_late_member_does_not_withhold_a_rule_that_a_client_has_set_since(other_rule):
+    late = merge(
+        create(REAL_MS, lifecycle="a", public="read"),
+        create(INTERIM_MS, lifecycle=other_rule, public="read"),
+    )
+    merged = replace(create(INTERIM_MS + 1), made=(INTERIM_MS + 9) << LOGICAL_BITS)
+    merged = edit(merged, NOW_MS, lifecycle="c")
+    result = keep_missed_changes(late, merged, MergeRules(late.last_ballot), DEFAULT_N)
+    assert describe(result) == ({"lifecycle": "c"}, [("public", None, "read", None)])
+
+
+def test_the_withheld_rule_of_an_empty_bucket_is_still_reported():
+    younger = merge(create(INTERIM_MS, lifecycle="a"), create(INTERIM_MS + 1))
+    result = merge(create(REAL_MS), younger, empty=(0, 1))
+    assert describe(result) == ({}, [("lifecycle", None, "a", None)])
+
+
+def test_a_difference_stays_open_if_a_third_cluster_changes_the_merged_value():
+    merged = merge(create(REAL_MS, conflicts="latest"), create(INTERIM_MS))
+    result = merge(merged, create(NOW_MS, conflicts="latest"), empty=(0,))
+    assert describe(result) == ({"conflicts": "latest"}, [("conflicts", "latest", None, "latest")])
