@@ -206,6 +206,8 @@ def test_a_condition_compares_with_the_groups_in_the_same_way():
         holder = ann(name=(name,), **claims)
         assert may_read(holder, "a", allow("*", "*", **is_group)) == is_of_token
         assert may_read(holder, "a", ALL, deny("*", "*", **is_no_group)) == is_of_token
+        assert not may_read(holder, "a", allow("*", "*", **is_no_group))
+        assert not may_read(holder, "a", ALL, deny("*", "*", **is_group))
 
 
 def test_the_groups_of_the_token_decide_what_further_groups_cannot_change():

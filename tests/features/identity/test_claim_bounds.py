@@ -24,4 +24,5 @@ def test_each_word_of_each_scope_counts():
 
 
 def test_a_group_without_a_name_is_no_further_group():
-    assert add_user_info(TOKEN, {"groups": ["", "staff"]}).other_groups == ("staff",)
+    claims = add_user_info(TOKEN | {"groups": ["a"]}, {"groups": ["", "staff"]})
+    assert claims.other_groups == ("staff",)

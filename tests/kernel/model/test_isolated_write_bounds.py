@@ -66,3 +66,11 @@ def test_the_newest_version_wins_in_a_bucket_without_versioning() -> None:
     assert list_bodies(older.merge(newer)) == list_bodies(newer.merge(older)) == [b"new"]
     assert newer.context == {version.actor: version.counter for version in newer.versions}
     assert all(isinstance(actor, str) for actor in newer.context)
+
+
+def test_the_history_omits_only_the_actors_whose_files_stay_behind() -> None:
+    earlier, later = written(4000, actor="n2"), written(6000, body=b"y")
+    deletion = replace(earlier.versions[0], actor="n3", counter=7, deleted=True)
+    versions = (*later.versions, *earlier.versions, deletion)
+    _, moved = move(Record({"n1": 1, "n2": 1, "n3": 7}, versions), missed=True)
+    assert {actor[:2]: counter for actor, counter in moved.context.items()} == {"n1": 1, "n3": 7}

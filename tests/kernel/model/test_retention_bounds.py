@@ -4,10 +4,9 @@ import attrs
 import pytest
 
 from dynamo.kernel.model import retention
-from dynamo.kernel.model.bucket import Bucket, BucketProperties
+from dynamo.kernel.model.bucket import CLOSING, Bucket, BucketProperties
 from dynamo.kernel.model.bucket_limits import estimate_entry_size
 from dynamo.kernel.model.documents import Document
-from dynamo.kernel.model.bucket import CLOSING
 from tests.kernel.model.test_retention import deleted_again_and_again, limit_to
 
 

@@ -23,7 +23,7 @@ class Entry(msgspec.Struct, forbid_unknown_fields=True):
     """If any are named, only these are mutated."""
 
     reported: list[str] = []
-    """The functions of a gated module that only produce messages or figures."""
+    """The functions of a gated module that decide nothing, such as those that word a message."""
 
     equivalent: dict[str, list[str]] = {}
     """The mutants that change no result, by the reason."""
