@@ -142,7 +142,7 @@ quick: $(STAMP) ## linters, types and the quick tests of the core, in under a mi
 mutants: $(STAMP) ## mutation tests: check that the simulator detects each seeded bug (ARGS="--only NAME")
 	@$(BIN)/python -m tests.mutants $(ARGS)
 
-mutations: $(MUTATIONS_STAMP) ## generated mutations of the safety rules, for minutes (ARGS="quorums --survivors")
+mutations: $(MUTATIONS_STAMP) ## generated mutations of the rules that erase or authorize (ARGS="locks --gate")
 	@PYTHONHASHSEED=0 $(BIN)/python -m tests.mutants.generated $(ARGS)
 
 fuzz: $(STAMP) ## fuzz with mutated requests of real clients for ten minutes (ARGS="--seconds 60")
