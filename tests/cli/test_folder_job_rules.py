@@ -11,11 +11,11 @@ from types import SimpleNamespace
 import pytest
 from blake3 import blake3
 
-from dynamo.cli.copying import comparison
+from dynamo.cli.copying import etags
 from dynamo.cli.copying.concurrency import LARGE_FILES_MAX, WINDOW_MIN, FileWindow
 from dynamo.cli.copying.exclusions import Exclusions
+from dynamo.cli.copying.listing_cursor import ListingCursor
 from dynamo.cli.copying.local_files import walk_files
-from dynamo.cli.copying.targets import ListingCursor
 from dynamo.client.paths import StoredPath
 from dynamo.kernel.model.formats.parts import unquoted_s3_etag
 from tests.support.scripted_node import FakeTime
@@ -55,7 +55,7 @@ def test_a_source_is_excluded_unless_it_is_the_only_folder():
 
 
 def test_an_etag_fits_its_content_and_none_that_differs_in_a_byte(monkeypatch):
-    monkeypatch.setattr(comparison, "MIB", 3)
+    monkeypatch.setattr(etags, "MIB", 3)
     random = Random(0)
     for _ in range(200):
         data = random.randbytes(random.randint(1, 200))
@@ -71,8 +71,8 @@ def test_an_etag_fits_its_content_and_none_that_differs_in_a_byte(monkeypatch):
             f"{hashlib.md5(digests).hexdigest()}-{len(parts)}",
         ):
             for content in (data, bytes(changed), data + b"\0"):
-                assert comparison.has_etag([content].copy, len(data), etag, 21) == (content == data)
-    assert not any(comparison.has_etag(list, 0, etag, None) for etag in ("", "x", "0" * 32 + "-0"))
+                assert etags.has_etag([content].copy, len(data), etag, 21) == (content == data)
+    assert not any(etags.has_etag(list, 0, etag, None) for etag in ("", "x", "0" * 32 + "-0"))
 
 
 def test_a_cursor_finds_keys_in_any_order_and_sorted_ones_with_each_page_once():

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from dynamo.cli.copying.copy_job import CopyJob
-from dynamo.cli.copying.local_files import UploadMessages, report_unfinished_uploads
+from dynamo.cli.copying.local_upload import UploadMessages, report_unfinished_uploads
 from dynamo.cli.copying.options import JobOptions, with_folder_options, with_no_clobber
 from dynamo.cli.copying.plan import Plan, parse_copy_path
 from dynamo.cli.path_lookup import resolve_path

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 from dynamo.cli.copying.comparison import equals_local_file, equals_stored_file
 from dynamo.cli.copying.job import Job, Result
-from dynamo.cli.copying.local_files import check_readable, upload_path
+from dynamo.cli.copying.local_upload import check_readable, upload_path
 from dynamo.cli.copying.plan import Item
 from dynamo.cli.copying.report import Outcome
 from dynamo.cli.copying.targets import MAJORITY_READ
