@@ -14,7 +14,7 @@ from math import inf
 
 import attrs
 
-from dynamo.kernel.storage.disk.optional_copies import UPLOAD_ROOM_BYTES
+from dynamo.kernel.storage.disk.engine import UPLOAD_ROOM_BYTES
 from dynamo.text.quantities import DAY_S
 
 GAIN_BYTES_MIN = 4 << 20

@@ -11,9 +11,16 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from dynamo.kernel.storage.disk.changed_rows import ChangedKeys, RowBeforeImages
+from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
 
 KEY_BYTES_MAX = 511
 """LMDB's default limit on key length."""
+
+COMMIT_ROOM_BYTES = 8 << 20
+"""The space that chunks leave to commits while an optional copy exists. Commits cannot wait."""
+
+UPLOAD_ROOM_BYTES = COMMIT_ROOM_BYTES + CHUNK_BYTES_MAX
+"""An optional copy gives way below this capacity, which is the case whenever a chunk waits."""
 
 TABLES = (
     "records",

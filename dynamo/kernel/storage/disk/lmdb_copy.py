@@ -25,7 +25,7 @@ import lmdb
 
 from dynamo.errors import Corrupt, StorageFault, StorageFull
 from dynamo.kernel.storage.disk.changed_rows import ChangedKeys
-from dynamo.kernel.storage.disk.engine import TABLES, Write
+from dynamo.kernel.storage.disk.engine import COMMIT_ROOM_BYTES, TABLES, Write
 from dynamo.kernel.storage.disk.files import (
     bytes_free,
     is_disk_full,
@@ -37,7 +37,7 @@ from dynamo.kernel.storage.disk.lmdb_file import LmdbFileParser, raise_commit_nu
 from dynamo.kernel.storage.disk.lmdb_locations import FileLocations
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, OpenFile, open_file, open_tables
 from dynamo.kernel.storage.disk.lmdb_pages import TREE_HEADER
-from dynamo.kernel.storage.disk.optional_copies import COMMIT_ROOM_BYTES, lock_copy
+from dynamo.kernel.storage.disk.optional_copies import lock_copy
 from dynamo.log import make_logger
 
 FREE_BYTES_MIN = 4 << 20

@@ -18,14 +18,8 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
+from dynamo.kernel.storage.disk.engine import COMMIT_ROOM_BYTES
 from dynamo.runtime.worker_threads import Executor
-
-COMMIT_ROOM_BYTES = 8 << 20
-"""The space that chunks leave to commits while such a copy exists. Commits cannot wait."""
-
-UPLOAD_ROOM_BYTES = COMMIT_ROOM_BYTES + CHUNK_BYTES_MAX
-"""Whenever a chunk has to wait, less than this is left."""
 
 POLL_S = 0.05
 WAIT_MAX_S = 5.0
