@@ -29,7 +29,7 @@ class MachineFleet:
     def __init__(self, seed: int, count: int, world: World | None = None) -> None:
         settings = {"cluster": {"partitions": 8}}
         self.world = world or World(seed, count, settings=settings, chunk_bytes=CHUNK_BYTES)
-        self._client = HttpClient(Reactor(self.world.client_machine("client", 1)))
+        self.http_client = HttpClient(Reactor(self.world.client_machine("client", 1)))
 
     # Processes and disks.
 
@@ -146,7 +146,7 @@ class MachineFleet:
     def send(self, machine: int, request: bytes) -> Response:
         address = self.world.address(f"n{machine}")
         while True:  # Each attempt discards a keep-alive connection that a power cut has ended.
-            pending_response = self._client.send(
+            pending_response = self.http_client.send(
                 address, request, timeout_s=REQUEST_TIMEOUT_S, ending="close"
             )
             if not (response := self.world.schedule.wait(pending_response)).stale:
