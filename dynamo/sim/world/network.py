@@ -187,6 +187,8 @@ class Network:
         """The machines by IP address."""
         self.names: dict[str, str] = {}
         """The IP addresses of the machines by name."""
+        self.dead_references: list[object] = []
+        """The objects of the processes that were killed on any machine."""
         self._paths: dict[tuple[str, str], Link] = {}
 
     def add_machine(self, name: str, ip: str) -> Machine:

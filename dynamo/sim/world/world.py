@@ -115,7 +115,6 @@ class World:
         self.calm_since: float | None = self.schedule.now
         """When the last fault ended, or None while one is active."""
         self.settings = settings or {}
-        self._killed_processes: list[object] = []
         self._founders = founders or size
         self.only_crashes_since: float | None = float("-inf")
         """When the last fault other than a crash or restart ended, or None while one is active."""
@@ -325,9 +324,8 @@ class World:
 
         Otherwise a failed Deferred that a request had yet to await would log an unhandled error.
         """
-        self._killed_processes.append(
-            (host.node, host.reactor, host.drive, *host.machine.endpoints)
-        )
+        objects = (host.node, host.reactor, host.drive, *host.machine.endpoints)
+        self.network.dead_references.append(objects)
 
     def _end_process(self, host: Host) -> None:
         """End a node's process. If the machine has power, its kernel closes the open
