@@ -44,6 +44,7 @@ READY_TIMEOUT_S = 60.0
 SETTLE_TIMEOUT_S = 120.0
 """Timeout after the last fault for all nodes to restart and all requests to complete."""
 
+COLLECTIONS_MAX = 5
 POLL_S = 0.5
 SIZES = (5, 5, 5, 5, 5, 5, 3, 4, 7)
 OPERATIONS = 300
@@ -297,7 +298,9 @@ def run(
     start_cpu_s = time.process_time()
     # Twisted reports an unhandled error when its Deferred is collected. That must not depend on
     # earlier runs in this process, so garbage is only collected before and after a run.
-    gc.collect()
+    for _ in range(COLLECTIONS_MAX):  # Closing an earlier run's coroutines can fail Deferreds.
+        if not gc.collect():
+            break
     gc.disable()
     uses_s3 = any(operation.kind == "delete_version" for operation in plan.operations)
     sections = make_settings(plan) if plan.operator_buckets else draw_settings(plan.seed)

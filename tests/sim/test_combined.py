@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import gc
 from pathlib import Path
 
 import attrs
 import pytest
+from twisted.internet.defer import fail
 
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.rebalance import record_review
@@ -200,3 +202,18 @@ def test_the_disks_of_one_host_fail_together() -> None:
     assert can_survive_host_failures(WRITE, [*data, holder("n3", 2)], 1)
     assert not can_survive_host_failures(WRITE, [*data, holder("n3", 2)], 2)
     assert not can_survive_host_failures(WRITE, [*data, holder("n2/2", 2)], 1)
+
+
+def test_the_garbage_of_an_earlier_run_is_no_violation() -> None:
+    class Coroutine:
+        """Its finalization fails a Deferred, which only a further collection frees."""
+
+        def __del__(self) -> None:
+            cycle: list[object] = [fail(RuntimeError("closed"))]
+            cycle.append(cycle)
+
+    gc.disable()  # `run` enables it again.
+    garbage: list[object] = [Coroutine()]
+    garbage.append(garbage)
+    del garbage
+    assert run(draw(QUICK[0])).tally.violations == []
