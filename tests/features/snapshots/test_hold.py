@@ -1,10 +1,13 @@
 """Snapshots that are taken under a hold restore every file, whatever moves between them."""
 
+import gc
+
 import pytest
 
 from dynamo.kernel.background.snapshot_hold import SnapshotHold
 from dynamo.kernel.membership.layout.progress import LayoutProgress
 from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
+from dynamo.runtime.locks import Semaphore
 from dynamo.sim.clients.http_client import request_bytes
 from tests.support.operated_fleet import OperatedFleet, make_content, make_paths
 
@@ -12,6 +15,16 @@ PATHS = make_paths("k", 12)
 MACHINES = (1, 2, 3, 4)
 APART_S = 10
 LEAVE = request_bytes(b"POST", b"/v1/cluster/leave", [], b"{}")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def discard_killed_nodes():
+    """A restore kills nodes in the middle of a conversion. When their coroutines are finalized,
+    a released lock must not resume the others, which crashes the interpreter."""
+    yield
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Semaphore, "release", lambda _: None)
+        gc.collect()
 
 
 class SnapshotFleet(OperatedFleet):
