@@ -243,3 +243,27 @@ def test_a_policy_with_claims_needs_release_0_7():
     statements = (ALL, allow("*", "box/${jwt:sub}"))
     needs = [parse_identity_policy(text([each])).needs_release_0_7 for each in statements]
     assert needs == [False, True]
+
+
+def test_a_session_may_name_its_key_and_the_owner_in_one_acl():
+    arguments = Arguments(grantees=frozenset(["app", "root"]))
+    assert may(OWNER, "PutBucketAcl", arguments=arguments, session=session())
+
+
+def test_the_groups_of_the_token_stand_only_for_their_own_key():
+    holder = ann(unknown=["groups"], **{TOKEN_GROUPS: ("staff",)})
+    folders = allow("*", "box/open/*", "box/${jwt:groups}/*")
+    assert may_read(holder, "open/a", folders)
+    assert may_read(holder, "staff/a", folders)
+    assert not may_read(holder, "staff/a", folders | where("StringEquals", "jwt:name", "staff"))
+
+
+@pytest.mark.parametrize(
+    "holder",
+    [
+        ann(unknown=["groups"], **{TOKEN_GROUPS: ("staff",)}),
+        ann(groups=("a", "b"), **{TOKEN_GROUPS: ("a", "b")}),
+    ],
+)
+def test_a_deny_of_the_own_group_covers_all_unless_that_is_one_known_group(holder):
+    assert not may_read(holder, "other/a", ALL, deny("*", "box/${jwt:groups}/*"))

@@ -13,6 +13,7 @@ import os
 import resource
 import signal
 import sys
+import threading
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
@@ -99,6 +100,7 @@ class Runner:
         for test, item in self._items.items():
             lines = defaultdict[str, set[int]](set)
             imported, began = len(sys.modules), time.process_time()
+            threading.settrace(trace_call)
             sys.settrace(trace_call)
             _run_or_exit(item)
             sys.settrace(None)
