@@ -143,7 +143,7 @@ mutants: $(STAMP) ## mutation tests: check that the simulator detects each seede
 	@$(BIN)/python -m tests.mutants $(ARGS)
 
 mutations: $(MUTATIONS_STAMP) ## generated mutations of the rules that erase or authorize (ARGS="locks --gate")
-	@PYTHONHASHSEED=0 $(BIN)/python -m tests.mutants.generated $(ARGS)
+	@PYTHONHASHSEED=0 $(BIN)/python -m tests.mutants.generated $(SAMPLE_SEED:%=--seed=%) $(ARGS)
 
 fuzz: $(STAMP) ## fuzz with mutated requests of real clients for ten minutes (ARGS="--seconds 60")
 	@$(BIN)/python -m tests.fuzz $(ARGS)
