@@ -42,8 +42,10 @@ def delete_files(
     try:
         outcomes = _delete_together(client, bucket, keys, headers)
     except Failure as failure:
-        if failure.ends_all or failure.is_refusal:
+        if failure.ends_all:
             return dict.fromkeys(keys, failure)
+        if failure.is_refusal:
+            return _share_refusal(bucket, keys, failure)
         outcomes = dict.fromkeys(keys if failure.is_outcome_unknown else (), failure)
 
     def delete_alone(key: str) -> bool:
@@ -62,6 +64,18 @@ def delete_files(
         with suppress(Failure):
             run(remaining_keys, delete_alone)
     return outcomes
+
+
+def _share_refusal(bucket: str, keys: Sequence[str], refusal: Failure) -> Outcomes:
+    """Return the outcomes of a refused batch. The node's advice concerns only its first file."""
+    reference = Failure(
+        f"Access is denied, as for {StoredPath(bucket, keys[0])}.",
+        refusal.exit_code,
+        refusal.code,
+        subject=refusal.subject,
+        document=refusal.document,
+    )
+    return {key: refusal if key == keys[0] else reference for key in keys}
 
 
 def _delete_together(

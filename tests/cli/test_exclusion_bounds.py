@@ -91,4 +91,4 @@ def test_patterns_on_this_machine(pattern, folder, scope, path, is_match):
 
 
 def test_only_a_star_stands_for_subfolders():
-    assert [Pattern(text).is_for_subfolders for text in ("*/", "X/")] == [True, False]
+    assert [Pattern(text).can_name_source for text in ("*/", "X/")] == [False, True]

@@ -91,6 +91,13 @@ def test_rm_does_not_repeat_a_refused_batch_file_by_file(box):
     assert len(box.requests("DELETE")) == 1
 
 
+def test_the_advice_of_a_refused_batch_is_given_only_for_its_first_file(box):
+    box.prepare(f"DELETE {LISTING}", DENIED)
+    lines = run(box, "rm -ry box/in", 4).stderr.splitlines()
+    references = [line for line in lines if f"as for box/in/{min(FILES)}." in line]
+    assert len(references) == len(FILES) - 1
+
+
 @pytest.mark.parametrize("line", ["mv box/in box/out", "rm -y box/in"])
 def test_an_unused_pattern_is_named_first_in_a_folder_of_any_size(box, monkeypatch, line):
     monkeypatch.setattr(spool, "PAGE_ITEMS", 1)

@@ -157,9 +157,17 @@ def test_a_delete_is_refused_if_a_pattern_names_only_its_source(pattern):
         check_only_source(pattern, "a.pdf", "b")
 
 
-@pytest.mark.parametrize("pattern", ["typo", "*.log", "*/", "*/*", "*/*.pdf", "keep/*.log"])
+@pytest.mark.parametrize(
+    "pattern", ["typo", "*.log", "*/", "*/*", "*/*.pdf", "keep/*.log", "[!ab]*", "[^ab]*", "{x,y}"]
+)
 def test_another_unused_pattern_only_causes_a_warning(pattern):
     assert len(check_only_source(pattern, "a.pdf", "b")) == 1
+
+
+def test_an_alternative_that_names_the_only_source_is_not_hidden_by_another():
+    with pytest.raises(Failure, match="--exclude keep matches nothing inside"):
+        check_only_source("{keep,*.tmp}", "a.tmp", "b")
+    assert check_only_source("{keep,*.tmp}", "a.tmp", "b", "keep/c", "d") == []
 
 
 def test_a_pattern_that_matches_inside_the_only_source_may_also_name_it():

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from operator import attrgetter
 
 from dynamo.cli.copying.patterns import Folder, Pattern, Scope
 from dynamo.client.failure import EXIT_USAGE, Failure
@@ -30,7 +31,12 @@ class Exclusions:
         """Those that have matched something inside a folder."""
 
         self._only_source_matches: dict[Pattern, StoredPath] = {}
-        """Those that would have matched, if that folder were one of several sources."""
+        """The alternatives that would have matched, if that folder were one of several sources."""
+
+        self._unused_alternatives = {
+            Pattern(text) for pattern in self._patterns for text in pattern.alternatives
+        }
+        """The patterns without braces that have matched nothing inside the only source."""
 
     @property
     def has_matched(self) -> bool:
@@ -52,15 +58,18 @@ class Exclusions:
         matches = {pattern for pattern in self._patterns if pattern.matches(folder, path)}
         self._content_matches |= matches
         if isinstance(source, StoredPath) and self._scope is Scope.ONLY_SOURCE:
-            for pattern in self._patterns:
-                if pattern not in self._content_matches and _names_source(pattern, source, path):
-                    self._only_source_matches[pattern] = source
+            for alternative in list(self._unused_alternatives):
+                if alternative.matches(folder, path):
+                    self._unused_alternatives.remove(alternative)
+                    self._only_source_matches.pop(alternative, None)
+                elif _names_source(alternative, source, path):
+                    self._only_source_matches[alternative] = source
         return bool(matches)
 
     def check_for_copy(self, files: Iterable[object]) -> list[str]:
         """Return the warnings of `cp`, which no pattern stops. This may iterate over `files`."""
         foreign_patterns = [pattern for pattern in self._patterns if pattern.is_foreign]
-        self._list_until_matched(files, foreign_patterns)
+        _advance_until(files, lambda: self._content_matches.issuperset(foreign_patterns))
         return list(map(_explain_syntax, filter(self._is_unused, foreign_patterns)))
 
     def check_for_delete(self, files: Iterable[object]) -> list[str]:
@@ -68,30 +77,34 @@ class Exclusions:
 
         Raises `Failure` if a pattern seems to be meant for files that it does not protect.
         """
-        self._list_until_matched(files, self._patterns)
+        _advance_until(files, self._is_each_pattern_used)
         for pattern in self._patterns:
             if pattern.is_foreign and self._is_unused(pattern):
                 raise Failure(f"{_explain_syntax(pattern)} Nothing was changed.", EXIT_USAGE)
-            if pattern in self._only_source_matches and pattern not in self._content_matches:
-                source = self._only_source_matches[pattern]
-                raise Failure(
-                    f"{_quote(pattern)} matches nothing inside {source}, but names that folder, "
-                    "which is the only source. Nothing was changed. If the whole folder is meant "
-                    "to go, repeat the command without this pattern.",
-                    EXIT_USAGE,
-                )
+        if self._only_source_matches:
+            pattern = min(self._only_source_matches, key=attrgetter("text"))
+            raise Failure(
+                f"{_quote(pattern)} matches nothing inside {self._only_source_matches[pattern]}, "
+                "but names that folder, which is the only source. Nothing was changed. If the "
+                "whole folder is meant to go, repeat the command without this pattern.",
+                EXIT_USAGE,
+            )
         return [f"{_quote(p)} matches no file." for p in self._patterns if self._is_unused(p)]
 
-    def _list_until_matched(self, files: Iterable[object], patterns: Sequence[Pattern]) -> None:
-        """Advance a lazy listing, which calls `covers`, until it has used each of the patterns."""
-        if self._content_matches.issuperset(patterns):
-            return
-        for _ in files:
-            if self._content_matches.issuperset(patterns):
-                return
+    def _is_each_pattern_used(self) -> bool:
+        return self._content_matches.issuperset(self._patterns) and not self._only_source_matches
 
     def _is_unused(self, pattern: Pattern) -> bool:
         return pattern not in self._source_matches and pattern not in self._content_matches
+
+
+def _advance_until(files: Iterable[object], is_done: Callable[[], bool]) -> None:
+    """Advance a lazy listing, which calls `Exclusions.covers`, until `is_done` or its end."""
+    if is_done():
+        return
+    for _ in files:
+        if is_done():
+            return
 
 
 def _matches_source(pattern: Pattern, source: StoredPath | str, *, is_folder: bool) -> bool:
@@ -106,7 +119,7 @@ def _matches_source(pattern: Pattern, source: StoredPath | str, *, is_folder: bo
 
 def _names_source(pattern: Pattern, source: StoredPath, path: str) -> bool:
     """Return True if a pattern would protect a path below `source`, beside a second source."""
-    if pattern.is_for_subfolders:
+    if not pattern.can_name_source:
         return False
     folder = Folder(_spell(source), is_local=False, scope=Scope.SEVERAL_SOURCES)
     return _matches_source(pattern, source, is_folder=True) or pattern.matches(folder, path)

@@ -23,6 +23,7 @@ ALTERNATIVES_MAX = 1000
 _BRACES = re.compile(r"\{([^{}]*,[^{}]*)\}")
 _BRACKETS = re.compile(r"\[[!^]?.[^\]]*\]", re.DOTALL)
 _NEGATED_BRACKET = re.compile(r"\[\^(?=.+\])")
+_NEGATION = re.compile(r"\[[!^].+\]")
 
 _NAME = re.compile(r"(/(?!.*\*\*))?[^/]+/?")
 """A single name, as in `*.log`, `cache/` and `/build`."""
@@ -111,8 +112,11 @@ class Pattern:
         self.is_foreign = alternatives is None or any(map(_has_foreign_syntax, alternatives))
         """True if it has the syntax of another tool, which is taken literally."""
 
-        self.is_for_subfolders = bool(_SUBFOLDER.match(text)) or not text.strip("*/")
-        """True for `*/` and `*/*`, whose star is not meant to name a source."""
+        is_for_subfolders = _SUBFOLDER.match(text) or not text.strip("*/")
+        self.can_name_source = not (is_for_subfolders or _NEGATION.search(text))
+        """False for `*/`, `*/*` and `[!0-9]*`, which match a source only by accident."""
+
+        self.alternatives = sorted(alternatives or {text})
 
         self._spellings = {text, *(alternatives or ())}  # Braces may be part of a name.
         self._list_rules = cache(self._make_rules)

@@ -87,7 +87,8 @@ class OldVersionRemoval:
         click.echo(f"Deleted: {self._describe_total()}.", err=True)
         if kept_count := self._counts["kept"]:
             amount = format_count(kept_count, "version")
-            click.echo(f"Kept: {amount} that may have become current meanwhile.", err=True)
+            reason = "may have become current meanwhile, or whose file has lost its current version"
+            click.echo(f"Kept: {amount} that {reason}.", err=True)
         if self._counts["locked"]:
             raise Failure(self._describe_locked(), EXIT_DENIED, code="version_locked")
 

@@ -153,16 +153,19 @@ async def peek_newest(
 
 async def find_newest_readable(
     replicas: Replicas, bucket: Bucket, quorum: QuorumOptions, key: str
-) -> FileVersion | None:
-    """Return a file's newest readable version or delete marker. Raises `QuorumNotMet`."""
+) -> tuple[FileVersion | None, bool]:
+    """Return the newest version or delete marker with a readable record. Raises `QuorumNotMet`.
 
-    async def scan_readable(merge: MergedScan) -> FileVersion | None:
+    Also return whether a replica suspects that the file has lost its content.
+    """
+
+    async def scan_readable(merge: MergedScan) -> tuple[FileVersion | None, bool]:
         order = VersionSorter(latest_null=max_null_stamp(bucket.properties))
         versions = VersionScan(FileScan(merge), order)
         while (file := await versions.next()) is not None:
             if file.version.is_readable:
-                return file
-        return None
+                return file, any(key.encode() in scan.lost_keys for scan in merge.scans)
+        return None, False
 
     return await replicas.scan_file(bucket.bucket_id, quorum, key, NEWEST_FETCH, scan_readable)
 

@@ -22,6 +22,7 @@ from dynamo.features.versioning.version_changes import remove_version
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.client_disconnects import require_recent_read
 from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.lost_files import find_lost
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions, WriteResult
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.conditions import Condition
@@ -134,8 +135,10 @@ class VersionDeletion:
         replicas = self.coordinator.replicas
         bucket = await self.coordinator.find_bucket(self.bucket)
         quorum = replicas.quorum_for(bucket, STRICT, "read")
-        newest = await find_newest_readable(replicas, bucket, quorum, self.key)
+        newest, is_suspect = await find_newest_readable(replicas, bucket, quorum, self.key)
         if not is_old_version(self.version_id, version, newest, max_null_stamp(bucket.properties)):
+            raise current_version_error()
+        if is_suspect and await find_lost(self.coordinator, self.bucket, [self.key], STRICT):
             raise current_version_error()
 
     async def _verify_deleted(self) -> None:

@@ -91,6 +91,8 @@ class ScanResponder:
     def _serve_file(self, op: Scan) -> ScanReply:
         awaited_members = self.read_dependencies.members_awaited(op.bucket_id, op.prefix, op.strict)
         reply = self._finish_reply(op, self._read_file(op, awaited_members))
+        if self.records.lost_files:
+            reply = self._with_lost_files(op, reply)
         if op.full and op.with_body and not self.records.preloader.is_needed:
             return self._with_newest_body(op.bucket_id, reply)
         return reply

@@ -73,6 +73,20 @@ def test_a_listing_marks_a_lost_file_until_it_is_uploaded_again(setting, upload)
     assert fleet.get(2, "b/file").body == upload
 
 
+@pytest.mark.parametrize(("corrupt_nodes", "status"), [(3, 412), (2, 204)])
+def test_the_version_below_a_lost_one_is_not_old(corrupt_nodes, status):
+    fleet = form_cluster(3)
+    fleet.create_bucket(1, "b", conflicts="latest", quorum="strict")
+    call(fleet, "PUT /v1/buckets/b/settings", {"versioning": "on"})
+    fleet.put(1, "b/file", b"intact")
+    (old,) = call(fleet, "GET /v1/buckets/b/versions/file")["versions"]
+    fleet.put(1, "b/file", BODY)
+    fleet.world.run_for(6)
+    corrupt_chunks(fleet, fleet.world.names[:corrupt_nodes])
+    path = f"/v1/buckets/b/versions/file?version={old['id']}&only_if_old=true"
+    assert fleet.send(1, request_bytes(b"DELETE", path.encode(), [], b"")).status == status
+
+
 def test_a_listing_marks_no_file_that_has_an_intact_replica():
     fleet = form_cluster(3)
     fleet.create_bucket(1, "b")
