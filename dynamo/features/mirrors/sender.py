@@ -40,6 +40,7 @@ from dynamo.features.mirrors.rules.problems import (
 from dynamo.features.mirrors.s3_client.labels import read_label
 from dynamo.features.mirrors.source_bucket import FileToSync, SyncTask
 from dynamo.features.mirrors.sync_to_s3 import FILES_AT_ONCE
+from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.wire.protocol import MIRROR_OFFERS
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
@@ -153,7 +154,10 @@ class MirrorSender:
         if findings.gap_keys:
             return now_ms
         unchecked_ms = expired_ms if expired_ms > findings.on_time_ms else 0
-        two_way_ms = findings.gap_ms if findings.gap_ms > findings.resumed_ms else 0
+        mirror = self.replicator.mirror
+        may_get_files_back = self.replicator.is_two_way and mirror.deletes != "none"
+        is_unverified = findings.late_delete_ms > mirror.verified_ms
+        two_way_ms = findings.late_delete_ms if may_get_files_back and is_unverified else 0
         gap_ms = max(unchecked_ms, two_way_ms)
         return gap_ms if is_recent(gap_ms, now_ms / 1000) else 0
 
@@ -243,6 +247,9 @@ class MirrorSender:
             )
             for change in changes
         ]
+        if self._is_late and not self._findings.has_late_delete and self._may_delete(changes):
+            self._findings.late_delete_ms = self.replicator.coordinator.wall_ms()
+            await self._save_findings()
         mismatches = await self._sync_files(files, "follow")
         if gap_keys := [key for key, mismatch in mismatches.items() if mismatch.is_gap]:
             self._findings.add_gaps(gap_keys)
@@ -254,6 +261,12 @@ class MirrorSender:
         }
         if failures:
             raise FilesFailed(failures)
+
+    def _may_delete(self, changes: Sequence[Change]) -> bool:
+        """Return True unless these are plain writes. Any change of a version may erase one."""
+        if versioning_of(self.replicator.bucket.properties):
+            return True
+        return any(change.event == "deleted" or change.order == MISSED for change in changes)
 
     async def _sync_files(self, files: Sequence[FileToSync], task: SyncTask) -> dict[str, Mismatch]:
         """Replicate or compare files, apply the operator's decision, and record conflicts."""
@@ -355,16 +368,19 @@ class MirrorSender:
         now_ms = replicator.coordinator.wall_ms()
         if findings.record_lag(status.behind_s, now_ms, replicator.keep_s):
             self.audit_at = -inf  # The audit step saves the findings.
-        if not self._is_late or status.waiting or findings.is_stopped:
+        if not self._is_late or self._is_seeking_gaps or findings.gap_keys:
             return
-        may_get_files_back = replicator.is_two_way and replicator.mirror.deletes != "none"
-        has_sent_late = findings.is_late(status.last_success_ms, replicator.keep_s)
-        if may_get_files_back and has_sent_late and findings.gap_ms <= findings.on_time_ms:
-            findings.gap_ms = now_ms
+        if not findings.has_late_delete and (findings.is_stopped or status.gap_ms):
+            findings.late_delete_ms = now_ms  # A stop or an expired position may hide any delete.
             self.audit_at = -inf
-        if not (self._is_seeking_gaps or findings.gap_keys):
+        if status.waiting or findings.is_stopped:
+            return
+        if findings.has_late_delete:
+            findings.late_delete_ms = now_ms
             self._is_seeking_gaps = self._wants_round = True
-            self.audit_at = -inf
+        else:
+            findings.on_time_ms = now_ms
+        self.audit_at = -inf
 
     def _begin_round(self) -> None:
         self._findings.cursor = ""

@@ -197,7 +197,7 @@ class LongWait:
         source.run_mirror_action("verify", {"repair": True})
         if self.is_two_way and self.is_sloppy:
             self._delete_leftovers()
-        source.run_mirror_action("resume", {})
+        source.run_mirror_action("resume", {"verified": True})
         source.wait_until(self._is_up_to_date, "A repair does not close the gap")
         if surplus := self._list_surplus():
             raise MirrorViolation(f"A repair has left deleted files: {sorted(surplus)}.")

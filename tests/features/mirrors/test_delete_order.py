@@ -264,6 +264,52 @@ def test_copies_that_were_kept_on_purpose_are_no_gap(protocol):
     assert (here.deliveries()[0]["gap_ms"], list_keys(there)) == (0, ["a"])
 
 
+@pytest.mark.parametrize("has_write", [False, True])
+def test_kept_copies_are_no_gap_after_a_long_outage_without_deletes(protocol, has_write):
+    here, there = make_sites(1, 1)
+    here.put("a")
+    here.mirror_to(there, deletes=False)
+    settle(here)
+    here.ask("DELETE", f"/{BUCKET}/a")
+    here.cluster.pass_time(3)
+    here.mirror_to(there, deletes=True)
+    settle(here)
+    here.cluster.wall.jump(9 * 86400)
+    if has_write:
+        here.put("b")
+    here.cluster.pass_time(20)
+    here.restart()
+    settle(here)
+    assert (here.deliveries()[0]["gap_ms"], list_keys(there)[0]) == (0, "a")
+
+
+def test_a_late_delete_of_a_copy_from_before_the_rule_is_a_gap(protocol):
+    here, there = make_sites(1, 1)
+    here.put("a")
+    here.mirror_to(there, deletes=False)
+    settle(here)
+    here.cluster.pass_time(3)
+    here.mirror_to(there, deletes=True)
+    settle(here)
+    damage_unsent_version(here)
+    pass_days(here, 9)
+    here.put("b", b"intact")
+    here.cluster.pass_time(20)
+    assert (here.deliveries()[0]["gap_keys"], list_keys(there)) == (["a"], ["a", "b"])
+
+
+def test_a_late_write_is_no_gap_if_the_target_has_a_mirror():
+    here, there = make_sites(1, 1)
+    here.mirror_to(there)
+    there.mirror_to(here)
+    settle(here, there)
+    here.cluster.wall.jump(6 * 86400)
+    here.put("a")
+    here.cluster.pass_time(8)
+    settle(here, there)
+    assert (here.deliveries()[0]["gap_ms"], list_keys(there)) == (0, ["a"])
+
+
 def test_a_two_way_mirror_with_nothing_to_send_has_no_gap_after_a_long_pause():
     here, there = make_sites(1, 1)
     here.put("a")

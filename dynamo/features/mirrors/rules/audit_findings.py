@@ -63,8 +63,8 @@ class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
     gap_keys: tuple[str, ...] = ()
     """The first files whose deletes may have been missed. Each audit round rediscovers the rest."""
 
-    gap_ms: int = 0
-    """When a late two-way mirror last caught up. Its target may have sent deleted files back."""
+    late_delete_ms: int = 0
+    """When the mirror was late with a change that may be a delete, or caught up after that."""
 
     cursor: str = ""
     """The key after which the audit continues."""
@@ -75,12 +75,17 @@ class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
         target."""
         return "lost" in self.held.values()
 
+    @property
+    def has_late_delete(self) -> bool:
+        """True if a delete may have been among the changes since the mirror was last on time."""
+        return self.late_delete_ms > self.on_time_ms
+
     def is_late(self, now_ms: int, keep_s: float) -> bool:
         """Return True if a delete may have waited for longer than its tombstone is kept."""
         return now_ms - self.on_time_ms > LATE_SHARE * keep_s * 1000
 
     def record_lag(self, lag_s: float, now_ms: int, keep_s: float) -> bool:
-        """Advance `on_time_ms` if it is due, and return True. Only an audit round ends lateness."""
+        """Advance `on_time_ms` if it is due, and return True. This does not end lateness."""
         limit_s = ON_TIME_SHARE * keep_s
         is_on_time = lag_s < limit_s and not self.is_stopped and not self.is_late(now_ms, keep_s)
         is_due = is_on_time and now_ms - self.on_time_ms > limit_s * 1000

@@ -27,9 +27,10 @@ _MESSAGES = TargetMessages(
     if_unserved="Add the remote again with `dynamo remote add`, or remove the mirror with "
     "`dynamo mirror rm`.",
     if_refusing="Fix the cause, then run `dynamo mirror resume BUCKET` to retry the files now.",
-    after_gap="List the differences with `dynamo mirror verify BUCKET`. If those files were "
-    "deleted on purpose, run it again with --repair, which deletes them on the target. If it "
-    "leaves any, delete them there yourself.",
+    after_gap="List the differences with `dynamo mirror verify BUCKET`. The target may "
+    "have the last copy of a file that the source has lost, or that an earlier --deletes option "
+    "has kept. Save any that you need, and then run it again with --repair, which deletes them on "
+    "the target. If it leaves any, delete them there yourself.",
 )
 
 
