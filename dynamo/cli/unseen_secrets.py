@@ -8,7 +8,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from dynamo.config import Config, ConfigError, load
 from dynamo.config.environment import apply_overrides, variable_for_setting
@@ -22,6 +22,8 @@ from dynamo.runtime.paths import is_file
 PLACEHOLDER = "9c41e7b05a2df8361be4c7903fa5d28e6b17c0f94a3d825e7c6b10f9a4d3e852"
 """It is strong enough for every setting, and is never stored or sent."""
 
+_KEY_ID = "bootstrap.key_id"
+
 
 class CheckedConfig(NamedTuple):
     """A configuration for checks, with which no node may start."""
@@ -34,10 +36,13 @@ class CheckedConfig(NamedTuple):
 
 def load_with_placeholders(path: str, environ: Mapping[str, str]) -> CheckedConfig:
     """Load a configuration, with a placeholder for each missing secret. Raise `ConfigError`."""
+    values = _read_values(path, environ)
     variables = dict(environ)
     unseen_keys = []
-    for key, text in _list_unset_secrets(path, environ):
+    for key, text in find_templates(values):
         setting = key.removesuffix("_file")
+        if not (is_secret(setting) or setting == _KEY_ID) or not find_unset_variable(text, environ):
+            continue
         unseen_keys.append(setting)
         if key == setting:
             names = [name for name, _ in VARIABLE.findall(text) if not environ.get(name)]
@@ -45,6 +50,9 @@ def load_with_placeholders(path: str, environ: Mapping[str, str]) -> CheckedConf
             variables.pop(variable_for_setting(key), None)
             names = [variable_for_setting(setting)]
         variables |= dict.fromkeys(names, PLACEHOLDER)
+    if setting := _find_missing_half_of_key(values):
+        unseen_keys.append(setting)
+        variables[variable_for_setting(setting)] = PLACEHOLDER
     config = load(path, host_name=socket.gethostname(), environ=variables)
     if _lacks_cluster_secret(config):
         unseen_keys.append("cluster.secret")
@@ -53,17 +61,22 @@ def load_with_placeholders(path: str, environ: Mapping[str, str]) -> CheckedConf
     return CheckedConfig(config, list(dict.fromkeys(unseen_keys)))
 
 
-def _list_unset_secrets(path: str, environ: Mapping[str, str]) -> list[tuple[str, str]]:
-    """Return the key and text of each secret, or path of one, that needs an unset variable."""
+def _read_values(path: str, environ: Mapping[str, str]) -> Mapping[Any, Any]:
+    """Return the settings before their variables are expanded, or none if they are unreadable."""
     with suppress(ConfigError):  # `load` reports it with its line.
         if is_file(path, if_unknown=False):  # A pipe can only be read once.
-            values = apply_overrides(parse_yaml(read_text(path))[0], environ)
-            return [
-                (key, text)
-                for key, text in find_templates(values)
-                if is_secret(key.removesuffix("_file")) and find_unset_variable(text, environ)
-            ]
-    return []
+            return apply_overrides(parse_yaml(read_text(path))[0], environ)
+    return {}
+
+
+def _find_missing_half_of_key(values: Mapping[Any, Any]) -> str:
+    """Return the setting that the bootstrap key lacks, or ""."""
+    if not isinstance(bootstrap := values.get("bootstrap"), Mapping):
+        return ""
+    has_secret = bool(bootstrap.get("key_secret") or bootstrap.get("key_secret_file"))
+    if bool(bootstrap.get("key_id")) == has_secret:
+        return ""
+    return _KEY_ID if has_secret else "bootstrap.key_secret"
 
 
 def _lacks_cluster_secret(config: Config) -> bool:

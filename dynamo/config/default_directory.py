@@ -32,16 +32,18 @@ def check_default_directory(config: Config, *, is_named_by_host: bool) -> Config
         f"{format_names(map(str, stores))}"
     )
     old_name = stores[0].name if len(stores) == 1 else "the name of that directory"
+    advice = (
+        f"To serve those files, set node.name to {old_name}, and cluster.name to what it was. If "
+        "`dynamo init` created that store, delete this configuration instead, and run that command "
+        "with the old name in --name"
+    )
     if is_named_by_host:
         raise ConfigError(
             "node.name",
-            f"is not set, and the host {finding}. To serve those files, set node.name to "
-            f"{old_name}. To create an empty store, set it to {node.name}",
+            f"is not set, and the host {finding}. {advice}. To create an empty store, set "
+            f"node.name to {node.name}",
         )
-    warning = (
-        f"{finding}. {node.name} starts empty. To serve those files instead, set node.name to "
-        f"{old_name}, and keep the cluster.name of that store."
-    )
+    warning = f"{finding}. {node.name} starts empty. {advice}."
     return replace(config, doubts=(*config.doubts, warning))
 
 

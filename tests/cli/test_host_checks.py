@@ -256,6 +256,8 @@ def check_exposed_node(store, settings: str, *, is_running: bool) -> tuple[int, 
         ('cluster: {secret_file: "${CREDENTIALS_DIRECTORY}/secret"}', "cluster.secret"),
         (f'cluster: {{secret: {SECRET}, admin_token: "${{TOKEN}}"}}', "cluster.admin_token"),
         ('bootstrap: {key_id: root, key_secret: "${KEY}"}', "bootstrap.key_secret"),
+        ("bootstrap: {key_id: root}", "bootstrap.key_secret"),
+        ('bootstrap: {key_id: "${ID}", key_secret: "${KEY}"}', "bootstrap.key_id"),
     ],
 )
 def test_an_unseen_secret_is_a_note_only_beside_a_running_node(store, settings, key) -> None:

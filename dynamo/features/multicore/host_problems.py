@@ -57,6 +57,10 @@ PER_HOST_CODES = frozenset(
         "disks_unequal",
         "rebuild_pending",
         "rebuild_waits",
+        "store_collision",
+        "seed_vetoed",
+        "merge_unverified",
+        "other_cluster_contact",
     )
 )
 """Problem codes that are reported once per host, whichever process detects them."""
