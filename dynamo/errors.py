@@ -214,6 +214,34 @@ class OperationRefused(CallersFault):
         self.code = code
 
 
+class BucketMigrating(CallersFault):
+    """Only `dynamo migrate` can change the bucket's files until its migration is finished."""
+
+    code = "bucket_migrating"
+    http_status = 409
+
+    def __init__(self, bucket: str) -> None:
+        super().__init__(
+            f"The bucket {bucket!r} is read-only, because its migration from another store is "
+            "unfinished. An operator ends it with `dynamo migrate URL --finish`, or with "
+            "`dynamo migrate --abandon`."
+        )
+
+
+class MigrationRunEnded(CallersFault):
+    """The migration is over, or a later run of `dynamo migrate` has taken its place."""
+
+    code = "migration_run_ended"
+    http_status = 409
+
+    def __init__(self, *, is_replaced: bool = False) -> None:
+        super().__init__(
+            "A later run of `dynamo migrate` has taken over. Run one at a time."
+            if is_replaced
+            else "The migration has been finished or abandoned, and can change nothing more."
+        )
+
+
 class TooLarge(CallersFault):
     """A body, a field or a batch, named by `label`, with more than `limit` bytes."""
 

@@ -30,6 +30,7 @@ SUMMARIES = {
     "mirror": "Replicate buckets to other S3 stores.",
     "remote": "Manage the remote S3 stores that bucket owners can mirror to.",
     "aside": "List, restore, export or discard the files that a node has set aside.",
+    "migrate": "Copy buckets and users from MinIO, or files from another S3 store.",
     "webhook": "Send event notifications when files are created or deleted.",
     "login": "Store an access key or the admin token for later commands.",
     "key": "Manage access keys and their permissions.",

@@ -57,6 +57,7 @@ _ADMIN_SEGMENTS = (
     "secret",
     "token",
     "backup",
+    "migrations",
     "disks",
     "issuers",
     "trust-rules",

@@ -17,7 +17,7 @@ HEADERS_MAX = 100
 METADATA_BYTES_MAX = 64 * 1024
 """More than a node stores. Only further metadata counts towards `HEADERS_MAX`."""
 
-_METADATA_PREFIX = b"x-dynamo-meta-"
+_METADATA_PREFIXES = (b"x-dynamo-meta-", b"x-amz-meta-")
 _FRAMING_HEADERS = (b"content-length", b"transfer-encoding", b"connection", b"keep-alive")
 
 
@@ -78,7 +78,10 @@ class _HeadReader:
         return line  # The end of the head, or a line that is truncated or too long.
 
     def _enforce_limits(self, name: bytes, size: int) -> None:
-        if name.startswith(_METADATA_PREFIX) and self._metadata_bytes + size <= METADATA_BYTES_MAX:
+        if (
+            name.startswith(_METADATA_PREFIXES)
+            and self._metadata_bytes + size <= METADATA_BYTES_MAX
+        ):
             self._metadata_bytes += size
         elif self._header_count < HEADERS_MAX:
             self._header_count += 1

@@ -49,6 +49,7 @@ Hardware and capacity:
 Backup and recovery:
 
     backup              online backup and restore of a whole cluster
+    migration           copies buckets and users from MinIO or another S3 store
     snapshots           the hold under which an operator takes disk snapshots
     rebuild             automatic eviction of a node or disk that stays down
     scrub               verification of stored data on demand

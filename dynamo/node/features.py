@@ -62,6 +62,9 @@ from dynamo.features.lifecycle.task import LifecycleTask
 from dynamo.features.merge_conflicts.api import MergeConflictsApi
 from dynamo.features.merge_conflicts.consent import MergeConsentService
 from dynamo.features.merge_conflicts.service import MergeConflictService
+from dynamo.features.migration.api import MigrationApi
+from dynamo.features.migration.buckets import BucketMigrations
+from dynamo.features.migration.problems import MigrationProblems
 from dynamo.features.mirrors.api import MirrorsApi
 from dynamo.features.mirrors.remotes_api import RemotesApi
 from dynamo.features.mirrors.service import Mirrors
@@ -235,6 +238,7 @@ class FeatureServices:
             self.settings,
             self.rebuild,
             self.merge_conflicts,
+            MigrationProblems(self._kernel.storage.buckets),
             self.compaction,
             SnapshotHoldService(self._kernel),
         )
@@ -288,6 +292,8 @@ class FeatureServices:
         )
         yield BackupApi(catalog).app
         yield LastBackupApi(coordinator).app
+        migrations = BucketMigrations(coordinator, self.webhooks, self.changes)
+        yield MigrationApi(migrations, self.encryption, self.access.keys).app
         codes = ErasureCodingApi(
             coordinator,
             self.erasure_coding.plans,

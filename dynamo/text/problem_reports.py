@@ -16,6 +16,8 @@ Json = Mapping[str, Any]
 HEALTH_UNKNOWN = "health_unknown"
 SEED_VETOED = "seed_vetoed"
 
+MIGRATION_UNFINISHED = "migration_unfinished"
+
 OUTAGE_CODES = ("quorum_lost", "partitions_unreadable", "buckets_unavailable")
 """The problems that say which requests fail."""
 

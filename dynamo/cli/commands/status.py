@@ -41,7 +41,12 @@ from dynamo.text.phrases import (
     render_number,
     render_with_verb,
 )
-from dynamo.text.problem_reports import HEALTH_UNKNOWN, MAINTENANCE_PREFIXES, REDUNDANCY_CODES
+from dynamo.text.problem_reports import (
+    HEALTH_UNKNOWN,
+    MAINTENANCE_PREFIXES,
+    MIGRATION_UNFINISHED,
+    REDUNDANCY_CODES,
+)
 
 ROWS_MAX = 20
 """The maximum number of healthy nodes or disks listed without --all."""
@@ -121,6 +126,8 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     _print_headline(cluster, worst_problem, problems)
     if diagnosis.tolerance:
         print_text(diagnosis.tolerance)
+    for says in sorted({p["says"] for p in problems if p["code"] == MIGRATION_UNFINISHED}):
+        print_text(says)
     now = parsedate_to_datetime(response.headers["Date"]).timestamp()
     downtimes = {name: now - since for name, since in down_since(problems).items()}
     degraded_states = _find_degraded_states(members, problems)

@@ -41,9 +41,9 @@ from dynamo.rest.parameters import NO_PARAMETERS, read_query
 
 T = TypeVar("T")
 
-_BYTES = {protocol.MEDIA_TYPE: Binary}
+BINARY_BODY = {protocol.MEDIA_TYPE: Binary}
 _HEADERS = [(b"Content-Type", protocol.MEDIA_TYPE.encode()), (b"Cache-Control", b"no-store")]
-_RESPONSES = {200: ResponseSpec(_BYTES, "A binary response for `dynamo backup`.")}
+_RESPONSES = {200: ResponseSpec(BINARY_BODY, "A binary response for `dynamo backup`.")}
 
 
 def _describe_route(
@@ -52,7 +52,7 @@ def _describe_route(
     return describe(
         "Backups",
         balancing="once",
-        body=_BYTES,
+        body=BINARY_BODY,
         responses=_RESPONSES,
         errors=(NoSuchBucket, *errors),
         unaudited=unaudited,
@@ -76,11 +76,11 @@ class BackupApi:
         return await self._export_catalog(request, None)
 
     @app.route("/v1/backup/catalog", methods=["POST"])
-    @describe("Backups", balancing="once", body=_BYTES, responses=_RESPONSES)
+    @describe("Backups", balancing="once", body=BINARY_BODY, responses=_RESPONSES)
     async def read_catalog_changes(self, request: Request) -> HttpResponse:
         """Export the same, but of the revocations only some that a backup lacks."""
         return await self._export_catalog(
-            request, await _read_params(request, protocol.CatalogWanted)
+            request, await read_params(request, protocol.CatalogWanted)
         )
 
     async def _export_catalog(
@@ -94,17 +94,17 @@ class BackupApi:
                 "This node requires no admin token, so it exports the cluster's keys only to "
                 "clients on its own machine. Run the command there, or set `access: keys`.",
             )
-        return _encode_response(catalog)
+        return encode_response(catalog)
 
     @app.route("/v1/backup/changes", methods=["POST"])
     @_describe_route(PositionExpired, unaudited=READ_ONLY)
     async def list_changed_files(self, request: Request) -> HttpResponse:
         """List the files whose content or metadata has changed."""
-        params = await _read_params(request, protocol.ChangesWanted)
+        params = await read_params(request, protocol.ChangesWanted)
         bucket = await self.catalog.find_bucket(params)
         page = await self.catalog.feed.read(bucket.name, params.position or None, with_minor=True)
         keys = [change.key for change in page.changes]
-        return _encode_response(
+        return encode_response(
             protocol.ChangedFiles(keys, page.next, page.has_more, page.is_complete)
         )
 
@@ -112,19 +112,19 @@ class BackupApi:
     @_describe_route(unaudited=READ_ONLY)
     async def list_records(self, request: Request) -> HttpResponse:
         """List files with all their versions and siblings."""
-        params = await _read_params(request, protocol.ListingWanted)
+        params = await read_params(request, protocol.ListingWanted)
         source = await self._open_source(params)
-        return _encode_response(await source.list_records(params.after, params.until))
+        return encode_response(await source.list_records(params.after, params.until))
 
     @app.route("/v1/backup/records", methods=["POST"])
     @_describe_route(unaudited=READ_ONLY)
     async def read_records(self, request: Request) -> HttpResponse:
         """Read the content of small files, and the chunk digests of large ones."""
-        params = await _read_params(request, protocol.RecordsWanted)
+        params = await read_params(request, protocol.RecordsWanted)
         for name in params.names:
-            _check_name(*name)
+            check_name(*name)
         source = await self._open_source(params)
-        return _encode_response(await source.read_records(params.names))
+        return encode_response(await source.read_records(params.names))
 
     @app.route("/v1/backup/content", methods=["POST"])
     @_describe_route(
@@ -134,8 +134,8 @@ class BackupApi:
     )
     async def read_content(self, request: Request) -> None:
         """Read a byte range of a large file as stored, without decrypting it."""
-        params = await _read_params(request, protocol.ContentWanted)
-        _check_name(params.key, params.version_id)
+        params = await read_params(request, protocol.ContentWanted)
+        check_name(params.key, params.version_id)
         source = await self._open_source(params)
         length_header = (b"Content-Length", b"%d" % (params.stop - params.start))
         try:
@@ -155,12 +155,12 @@ class BackupApi:
     )
     async def verify_content(self, request: Request) -> HttpResponse:
         """Check that a byte range of a large file is readable, without sending it."""
-        params = await _read_params(request, protocol.ContentWanted)
-        _check_name(params.key, params.version_id)
+        params = await read_params(request, protocol.ContentWanted)
+        check_name(params.key, params.version_id)
         if params.stop - params.start > protocol.SEGMENT_BYTES:
             raise TooLarge("range", protocol.SEGMENT_BYTES)
         source = await self._open_source(params)
-        return _encode_response(await source.is_readable(params))
+        return encode_response(await source.is_readable(params))
 
     @app.route("/v1/backup/entries", methods=["POST"])
     @_describe_route(
@@ -168,9 +168,9 @@ class BackupApi:
     )
     async def restore_entries(self, request: Request) -> HttpResponse:
         """Restore access keys, permissions, revocations and remotes."""
-        params = await _read_params(request, protocol.EntriesToRestore)
+        params = await read_params(request, protocol.EntriesToRestore)
         self.catalog.require_restore_support()
-        return _encode_response(await self.catalog.restore_entries(params))
+        return encode_response(await self.catalog.restore_entries(params))
 
     @app.route("/v1/backup/buckets", methods=["POST"])
     @_describe_route(
@@ -178,49 +178,49 @@ class BackupApi:
     )
     async def begin_bucket(self, request: Request) -> HttpResponse:
         """Create a bucket from a backup."""
-        params = await _read_params(request, protocol.BucketToRestore)
+        params = await read_params(request, protocol.BucketToRestore)
         self.catalog.require_restore_support()
         with BucketEditor(self.catalog.coordinator, request, params.saved.name).report_recovery():
-            return _encode_response(await self.catalog.begin_bucket(params))
+            return encode_response(await self.catalog.begin_bucket(params))
 
     @app.route("/v1/backup/files", methods=["POST"])
     @_describe_route(unaudited=FILE_WRITE)
     async def restore_records(self, request: Request) -> HttpResponse:
         """Restore files with their original timestamps and version ids."""
-        params = await _read_params(request, protocol.RecordsToRestore)
+        params = await read_params(request, protocol.RecordsToRestore)
         for record in params.records:
-            _check_name(record.key, record.version_id)
+            check_name(record.key, record.version_id)
         target = await self._open_target(params)
-        return _encode_response(await target.restore(params, request.body))
+        return encode_response(await target.restore(params, request.body))
 
     @app.route("/v1/backup/uploads", methods=["POST"])
     @_describe_route(unaudited=FILE_WRITE)
     async def find_upload(self, request: Request) -> HttpResponse:
         """Start or resume the segmented restore of a very large file."""
-        params = await _read_params(request, protocol.UploadWanted)
+        params = await read_params(request, protocol.UploadWanted)
         check_key(params.key)
         target = await self._open_target(params)
-        return _encode_response(await target.find_upload(params))
+        return encode_response(await target.find_upload(params))
 
     @app.route("/v1/backup/segments", methods=["POST"])
     @_describe_route(unaudited=FILE_WRITE)
     async def store_segment(self, request: Request) -> HttpResponse:
         """Store a segment of a very large file."""
-        params = await _read_params(request, protocol.SegmentToStore)
+        params = await read_params(request, protocol.SegmentToStore)
         check_key(params.key)
         target = await self._open_target(params)
         await target.store_segment(params, request.body)
-        return _encode_response(None)
+        return encode_response(None)
 
     @app.route("/v1/backup/finish", methods=["POST"])
     @_describe_route()
     async def finish_bucket(self, request: Request) -> HttpResponse:
         """Enable a restored bucket's lifecycle rules, webhooks and mirrors."""
-        params = await _read_params(request, protocol.BucketToFinish)
+        params = await read_params(request, protocol.BucketToFinish)
         bucket = await self.catalog.find_bucket(params)
         with BucketEditor(self.catalog.coordinator, request, bucket.name).report_recovery():
             await self.catalog.finish_bucket(params)
-        return _encode_response(None)
+        return encode_response(None)
 
     async def _open_source(self, params: protocol.OfBucket) -> BucketExporter:
         return BucketExporter(self.catalog.coordinator, await self.catalog.find_bucket(params))
@@ -230,7 +230,7 @@ class BackupApi:
         return RecordImporter(self.catalog.coordinator, await self.catalog.find_bucket(params))
 
 
-async def _read_params(request: Request, struct_type: type[T]) -> T:
+async def read_params(request: Request, struct_type: type[T]) -> T:
     """Decode the length-prefixed struct at the start of a request body."""
     access_of(request).require_permanent_key("back up or restore the cluster")
     read_query(request, NO_PARAMETERS)
@@ -245,11 +245,11 @@ async def _read_params(request: Request, struct_type: type[T]) -> T:
         raise BadRequest("bad_body", f"Invalid backup request: {error}.") from None
 
 
-def _check_name(key: str, version_id: str) -> None:
+def check_name(key: str, version_id: str) -> None:
     check_key(key)
     if not is_version_id(version_id):
         raise BadRequest("bad_body", f"{version_id[:60]!r} is not a valid version id.")
 
 
-def _encode_response(payload: object) -> HttpResponse:
+def encode_response(payload: object) -> HttpResponse:
     return HttpResponse(200, list(_HEADERS), msgspec.msgpack.encode(payload))

@@ -47,6 +47,7 @@ from dynamo.features.webhooks.registry import StoredWebhook
 from dynamo.features.webhooks.rules.notification import Notification, WebhookStart
 from dynamo.kernel.coordinator.buckets.bucket_totals import VersionedTotal
 from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.migration_guard import require_writer
 from dynamo.kernel.model.bucket import ENTRY_PREFIX, Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import (
     ADMIN,
@@ -57,6 +58,7 @@ from dynamo.kernel.model.formats.entries import (
     WEBHOOK_PREFIX,
     bucket_id_of_permission,
 )
+from dynamo.kernel.model.formats.migration import MIGRATION_RUN
 from dynamo.kernel.model.formats.settings import BOOKKEEPING, SNAPSHOT
 from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.model.table_merge import list_established_lineages
@@ -101,6 +103,10 @@ class CatalogService:
         buckets = [state for state in states if state.exists and not state.is_system_entry]
         live_entries = [state for state in states if state.exists and state.is_system_entry]
         entries = _group_entries_by_bucket(live_entries)
+        migrating = [bucket for bucket in buckets if bucket.properties.document(MIGRATION_RUN)]
+        buckets = [bucket for bucket in buckets if not bucket.properties.document(MIGRATION_RUN)]
+        for bucket in migrating:
+            entries.pop(bucket.bucket_id, None)
         totals = await coordinator.totals.count(buckets)
         saved_buckets = []
         for bucket in buckets:
@@ -132,6 +138,7 @@ class CatalogService:
             permissions=read_permissions(states, table, requires_keys=self.requires_keys),
             segments=export.segments,
             is_merging=await self.redundancy.has_unfinished_merge(),
+            migrating=tuple(bucket.name for bucket in migrating),
         )
 
     async def find_bucket(self, request: OfBucket) -> Bucket:
@@ -213,6 +220,7 @@ class CatalogService:
         saved = request.saved
         buckets = self.coordinator.buckets
         existing = await buckets.read_latest(check_bucket(saved.name))
+        require_writer(existing if existing.exists else None, run_id="")
         if existing.exists and existing.created_ms == saved.created_ms:
             return _to_saved_bucket(existing)
         documents = [

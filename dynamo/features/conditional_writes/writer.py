@@ -317,6 +317,9 @@ class ConditionalWriter:
             round_.blank_proposal, draft, stamp, record, versioning, newest, pending.order_stamp
         )
         require_client(pending.request.client_left)
+        replicas.writer.require_writer(
+            bucket.bucket_id, pending.request.key.encode(), round_.quorum
+        )
         if not pending.may_have_proposal:
             pending.start_stamp = stamp - 1
         pending.has_proposed = True

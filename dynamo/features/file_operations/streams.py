@@ -14,7 +14,8 @@ from msgspec.structs import replace
 
 from dynamo.errors import DynamoError, TooLarge
 from dynamo.features.encryption.service import Encryption
-from dynamo.features.s3.checksums import DEFAULT_ALGORITHM, new_checksum
+from dynamo.features.s3.checksum_algorithms import new_checksum
+from dynamo.features.s3.checksums import DEFAULT_ALGORITHM
 from dynamo.features.s3.multipart.assembly import PART_BYTES_MIN, abort_upload
 from dynamo.features.s3.multipart.part_writer import PartWriter
 from dynamo.features.s3.multipart.pending import copy_attributes, start_upload

@@ -192,6 +192,8 @@ class LifecycleTask(Task):
         return True
 
     def _is_scan_due(self, bucket: Bucket) -> bool:
+        if bucket.bucket_id in self.coordinator.buckets.table.migrating:
+            return False  # Its deletes would be refused.
         cursor = self._cursors.get(bucket.bucket_id)
         if cursor is None or cursor.after is not None or cursor.rules != rules_digest(bucket):
             return True

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from xml.etree import ElementTree
 
 import attrs
 
@@ -79,6 +80,12 @@ async def get_lock(store: S3Store, call: S3Call) -> HttpResponse:
 async def put_lock(store: S3Store, call: S3Call) -> HttpResponse:
     """Enable object lock and set the default retention. Requires versioning."""
     root = parse_xml(await read_verified_body(store, call), "ObjectLockConfiguration", call)
+    await change_configuration(store, call, {LOCK: read_lock_config(root)})
+    return HttpResponse(200, [])
+
+
+def read_lock_config(root: ElementTree.Element) -> str:
+    """Convert an `ObjectLockConfiguration` element into the stored format. Raises `S3Error`."""
     if child_text(root, "ObjectLockEnabled") != "Enabled":
         raise malformed_xml("ObjectLockEnabled must be Enabled.")
     retention = None
@@ -93,8 +100,7 @@ async def put_lock(store: S3Store, call: S3Call) -> HttpResponse:
             raise malformed_xml("A DefaultRetention has either Days or Years.")
         count = _read_count(periods[0].text or "")
         retention = DefaultRetention(mode, "Days" if periods[0].tag == "Days" else "Years", count)
-    await change_configuration(store, call, {LOCK: encode_lock_config(retention)})
-    return HttpResponse(200, [])
+    return encode_lock_config(retention)
 
 
 @operations.route("GET /bucket/key?retention", "GetObjectRetention", takes_version=True)

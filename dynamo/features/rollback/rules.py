@@ -19,6 +19,7 @@ from dynamo.features.identity.rules.trust import LOGOUT_PREFIX, decode_issuer
 from dynamo.features.rollback.messages import RollbackObstacle
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import ISSUER_PREFIX, REMOTE_PREFIX, WEBHOOK_PREFIX
+from dynamo.kernel.model.formats.migration import MIGRATION_RUN
 from dynamo.kernel.wire.protocol import CODED_FILES, CONDITIONAL_WRITES
 from dynamo.text.phrases import format_names
 
@@ -108,6 +109,11 @@ _LOGOUTS = RollbackObstacle(
     "Wait until 12 hours after the last logout.",
 )
 _OBSTACLE_TEMPLATES = {
+    "unfinished_migrations": (
+        "0.13.0",
+        "Older releases would let clients change these buckets, whose migration is unfinished",
+        "Run `dynamo migrate URL --finish`, or `dynamo migrate --abandon`.",
+    ),
     "bucket_policy_claims": (
         "0.7.0",
         "Older releases cannot apply the policies of these buckets",
@@ -183,6 +189,8 @@ def _obstacle_if_any(code: str, names: Collection[str]) -> Iterator[RollbackObst
 def bucket_obstacles(states: Collection[Bucket]) -> Iterator[RollbackObstacle]:
     """Yield the obstacles in the bucket table, other than access keys."""
     live_states = [state for state in states if state.exists]
+    migrating_names = [b.name for b in live_states if b.properties.document(MIGRATION_RUN)]
+    yield from _obstacle_if_any("unfinished_migrations", migrating_names)
     yield from _obstacle_if_any("retained_buckets", [b.name for b in states if b.retained])
     yield from _obstacle_if_any(
         "undeleted_buckets", [b.name for b in live_states if b.data_generation]

@@ -39,6 +39,7 @@ from dynamo.features.s3.operations import Handler, OperationTable, S3Operation
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.validation.headers import check_headers
 from dynamo.features.s3.validation.parameters import check_parameters
+from dynamo.features.versioning.origin_ids import resolve_version_id
 from dynamo.http.browser_guard import PAGE_ORIGIN_HEADERS
 from dynamo.http.errors import HttpResponse, error_status
 from dynamo.http.keepalive_responses import respond_with_keepalive
@@ -233,10 +234,21 @@ class S3Api:
             if call.known_bucket is not local_bucket:
                 add_vary_header(request, call.known_bucket)
             check_expected_owner(call, call.known_bucket, "x-amz-expected-bucket-owner")
+            if "versionId" in call.query:
+                await self._resolve_version_id(call)
             is_change = call.key and ACTIONS[action].replaces
             if is_change and call.access.is_guest_writer(call.bucket, call.key):
                 await call.access.load_file_owner(call.bucket, call.key)
         return handler
+
+    async def _resolve_version_id(self, call: S3Call) -> None:
+        """Replace one of MinIO's version ids, before anything is authorized."""
+        text = call.query["versionId"]
+        version_id = await resolve_version_id(self._store.coordinator, call.bucket, call.key, text)
+        if version_id != text:
+            call.query = {**call.query, "versionId": version_id}
+            if self._gate is not None:
+                call.access.set_arguments(read_arguments(call))
 
 
 def _resolve_action(call: S3Call, action: str) -> str:

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import base64
-import hashlib
-import zlib
 from collections.abc import Callable, Iterable, Mapping
 from typing import Literal
 
-import attrs
 from awscrt import checksums as aws
 
+from dynamo.features.s3.checksum_algorithms import new_checksum
 from dynamo.features.s3.checksum_sizes import CHECKSUM_SIZES
 from dynamo.features.s3.errors import S3Error, invalid_request
 from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
 from dynamo.kernel.model.record import Version
-from dynamo.rest.digests import Checksum, decode_digest
+from dynamo.rest.digests import decode_digest
 
 DEFAULT_ALGORITHM = "crc64nvme"
 """Algorithm of the checksum that an object gets if its client sent none."""
@@ -34,55 +32,6 @@ _CRC_COMBINERS: dict[str, Callable[[int, int, int], int]] = {
     "crc32c": aws.combine_crc32c,
     "crc64nvme": aws.combine_crc64nvme,
 }
-
-
-@attrs.define(eq=False)
-class _Crc:
-    """A cyclic redundancy check of `size` bytes."""
-
-    _crc_function: Callable[[bytes, int], int]
-    _size: int
-    _value: int = 0
-
-    def update(self, data: bytes) -> None:
-        self._value = self._crc_function(data, self._value)
-
-    def digest(self) -> bytes:
-        return self._value.to_bytes(self._size, "big")
-
-
-@attrs.define(eq=False)
-class _XxHash:
-    """Wraps an xxHash and caches the digest, because it can be finalized only once."""
-
-    _hasher: aws.XXHash
-    _digest: bytes = b""
-
-    def update(self, data: bytes) -> None:
-        self._hasher.update(data)
-
-    def digest(self) -> bytes:
-        self._digest = self._digest or self._hasher.finalize()
-        return self._digest
-
-
-_XX_HASHES = {
-    "xxhash3": aws.XXHash.new_xxhash3_64,
-    "xxhash64": aws.XXHash.new_xxhash64,
-    "xxhash128": aws.XXHash.new_xxhash3_128,
-}
-
-
-def new_checksum(algorithm: str) -> Checksum:
-    if algorithm == "crc32":
-        return _Crc(zlib.crc32, 4)
-    if algorithm == "crc32c":
-        return _Crc(aws.crc32c, 4)
-    if algorithm == "crc64nvme":
-        return _Crc(aws.crc64nvme, 8)
-    if algorithm in _XX_HASHES:
-        return _XxHash(_XX_HASHES[algorithm]())
-    return hashlib.new(algorithm, usedforsecurity=False)
 
 
 def encode_digest(digest: bytes) -> str:

@@ -34,9 +34,10 @@ from dynamo.features.s3.storage_classes import (
     storage_class_meta,
 )
 from dynamo.features.s3.store import S3Store, headers_to_meta, new_version_headers
-from dynamo.features.s3.stored_objects import ObjectName, find_authorized
+from dynamo.features.s3.stored_objects import find_authorized
 from dynamo.features.s3.uploads import DEFAULT_TYPE, store_object
 from dynamo.features.s3.xml import element, xml_response
+from dynamo.features.versioning.origin_ids import resolve_version_id
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.client_disconnects import require_client
@@ -125,18 +126,18 @@ async def authorize_and_read_source(
     quoted_name, separator, raw_version_id = call.fields[_COPY_SOURCE_HEADER].partition(
         b"?versionId="
     )
-    version_id = check_version_id(raw_version_id.decode("latin-1")) if separator else ""
+    version_id = raw_version_id.decode("latin-1") if separator else None
     try:
         source_read, version = await _find_source(
-            store, call, (*_parse_copy_source(quoted_name), version_id)
+            store, call, *_parse_copy_source(quoted_name), version_id
         )
     except (NoSuchFile, AccessDenied):
         if b"+" not in quoted_name:
             raise
         # Most clients send %2B for a plus. Some send the plus itself, and others mean a space.
         name_with_spaces = _parse_copy_source(quoted_name.replace(b"+", b" "))
-        source_read, version = await _find_source(store, call, (*name_with_spaces, version_id))
-    arguments = _source_arguments(call, version_id)
+        source_read, version = await _find_source(store, call, *name_with_spaces, version_id)
+    arguments = _source_arguments(call, source_read.version_id if separator else "")
     authorize_copy(
         call.access, call.bucket, call.key, source_read, version, arguments, copies_tags=copies_tags
     )
@@ -167,11 +168,16 @@ def _parse_copy_source(quoted_name: bytes) -> tuple[str, str]:
 
 
 async def _find_source(
-    store: S3Store, call: S3Call, name: ObjectName
+    store: S3Store, call: S3Call, bucket: str, key: str, named_id: str | None
 ) -> tuple[ReadResult, Version]:
+    version_id = ""
+    if named_id is not None:
+        version_id = await resolve_version_id(store.coordinator, bucket, key, named_id)
+        check_version_id(version_id)
+    name = bucket, key, version_id
     try:
-        action = "GetObjectVersion" if name[2] else "GetObject"
-        arguments = _source_arguments(call, name[2])
+        action = "GetObjectVersion" if version_id else "GetObject"
+        arguments = _source_arguments(call, version_id)
         # A part streams a range of the source, whereas a whole copy shares all its chunks.
         is_part = "uploadId" in call.query
         return await find_authorized(store, call, action, name, arguments, brief=is_part)

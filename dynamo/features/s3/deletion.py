@@ -25,6 +25,7 @@ from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, version_headers
 from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import child_text, element, parse_xml, text_elements, xml_response
+from dynamo.features.versioning.origin_ids import resolve_version_id
 from dynamo.features.versioning.version_deletion import VersionDeletion, delete_precondition_failed
 from dynamo.http.errors import HttpResponse
 from dynamo.http.route_description import FILE_DELETE
@@ -167,9 +168,10 @@ class _ListedObject:
     async def delete(self) -> DeletionResult:
         call = self._call
         key = self.key
-        version_id = self.version_id
-        action = "DeleteObjectVersion" if version_id else "DeleteObject"
+        action = "DeleteObjectVersion" if self.version_id else "DeleteObject"
         await call.access.load_file_owner(call.bucket, check_object_key(key))
+        coordinator = self._store.coordinator
+        version_id = await resolve_version_id(coordinator, call.bucket, key, self.version_id)
         etags = normalize_etags((child_text(self._source, "ETag") or "").encode())
         arguments = Arguments(version_id=version_id or None, if_match=etags)
         call.access.require(action, call.bucket, key, None, arguments)

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from dynamo.features.s3.aws_chunked import AwsChunkedDecoder
+from dynamo.features.s3.checksum_algorithms import new_checksum
 from dynamo.features.s3.checksum_sizes import CHECKSUM_SIZES
 from dynamo.features.s3.checksums import (
     CHECKSUM_HEADER_PREFIX,
     claimed_checksums,
     encode_digest,
-    new_checksum,
     read_algorithm,
 )
 from dynamo.features.s3.errors import S3Error, invalid_request

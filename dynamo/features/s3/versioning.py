@@ -31,6 +31,7 @@ from dynamo.features.s3.xml import (
     xml_response,
 )
 from dynamo.features.versioning.listing import VersionPage, list_file_versions
+from dynamo.features.versioning.origin_ids import resolve_version_id
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
 from dynamo.features.versioning.rules.listed_dates import VersionMarker, format_marker, list_dates
 from dynamo.http.errors import HttpResponse
@@ -96,6 +97,7 @@ async def list_versions(store: S3Store, call: S3Call) -> HttpResponse:
     marker = VersionMarker.parse(key, marker_text)
     version_id = marker.version_id
     if version_id:
+        version_id = await resolve_version_id(store.coordinator, call.bucket, key, version_id)
         check_version_id(version_id)
         if not key:
             raise invalid_argument("A version-id marker cannot be specified without a key marker.")

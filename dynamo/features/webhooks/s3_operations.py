@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Any
 from urllib.parse import unquote_to_bytes
 from xml.etree import ElementTree
@@ -81,18 +81,14 @@ class NotificationOperations:
         """Replace a bucket's rules. A new webhook receives all changes made after the response."""
         call.access.require("configure", call.bucket)
         root = parse_xml(await read_verified_body(store, call, _BYTES_MAX), _ROOT, call)
-        if len(root) > RULES_MAX:
-            raise invalid_argument(f"A bucket can have at most {RULES_MAX} notification rules.")
-        rules = [_read_rule(entry, store.new_id()) for entry in root]
-        if len({rule.id for rule in rules}) < len(rules):
-            raise invalid_argument("Two rules have the same Id. Ids must be unique.")
+        rules = read_event_rules(root, store.new_id)
         if call.known_bucket.properties.conflicts != "latest":
             _reject_expiry_only_rules(rules, call.bucket)
         position = ""
         if rules:
             bucket = call.known_bucket
             used_names = Notification.decode(bucket.properties.document(NOTIFICATION)).starts
-            _require_webhooks(rules, {*self.webhooks.list_allowed(bucket), *used_names})
+            require_webhooks(rules, {*self.webhooks.list_allowed(bucket), *used_names})
             position = (await self.feed.read(call.bucket, None)).next
         start = WebhookStart(store.new_id()[:8], position, store.coordinator.wall_ms())
 
@@ -111,7 +107,17 @@ class NotificationOperations:
         return meta if replaced is None else {UPLOADED: encode_upload_event(replaced), **meta}
 
 
-def _require_webhooks(rules: list[EventRule], webhook_names: Collection[str]) -> None:
+def read_event_rules(root: ElementTree.Element, new_id: Callable[[], str]) -> list[EventRule]:
+    """Parse a `NotificationConfiguration` element. Raise `S3Error` if it is invalid."""
+    if len(root) > RULES_MAX:
+        raise invalid_argument(f"A bucket can have at most {RULES_MAX} notification rules.")
+    rules = [_read_rule(entry, new_id()) for entry in root]
+    if len({rule.id for rule in rules}) < len(rules):
+        raise invalid_argument("Two rules have the same Id. Ids must be unique.")
+    return rules
+
+
+def require_webhooks(rules: list[EventRule], webhook_names: Collection[str]) -> None:
     for rule in rules:
         if rule.target not in webhook_names:
             raise invalid_argument(

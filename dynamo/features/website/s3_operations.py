@@ -46,9 +46,7 @@ async def get_website(store: S3Store, call: S3Call) -> HttpResponse:
 @operations.route("PUT /bucket?website", "PutBucketWebsite")
 async def put_website(store: S3Store, call: S3Call) -> HttpResponse:
     call.access.require("configure", call.bucket)
-    site = _read_site(
-        parse_xml(await read_verified_body(store, call), "WebsiteConfiguration", call)
-    )
+    site = read_site(parse_xml(await read_verified_body(store, call), "WebsiteConfiguration", call))
     await change_configuration(store, call, {WEBSITE: encode_site(site)})
     return HttpResponse(200, [])
 
@@ -59,7 +57,7 @@ async def delete_website(store: S3Store, call: S3Call) -> HttpResponse:
     return HttpResponse(204, [])
 
 
-def _read_site(root: ElementTree.Element) -> Website:
+def read_site(root: ElementTree.Element) -> Website:
     if (redirect_all := root.find(_REDIRECT_ALL_TAG)) is not None:
         redirect = _read_redirect(redirect_all)
         if len(root) > 1 or not redirect.host:

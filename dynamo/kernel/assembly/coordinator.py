@@ -55,6 +55,7 @@ def build_coordinator(
         maybe_deleted_buckets=storage.buckets.in_doubt_ids,
         has_feed_consumers=partial(_has_feed_consumers, extensions, storage, cluster),
         older_members=cluster.older,
+        migrating=storage.buckets.migrating,
     )
     buckets = _build_bucket_coordinator(settings, env, storage, cluster, rng, stamps)
     issuer = DotIssuer(replication, replica.reserver)

@@ -97,6 +97,7 @@ class Coordinator(BucketOperations):
         length = request.upload.body.length
 
         # Run the checks that can fail before the client sends the body.
+        self.replicas.writer.require_writer(bucket.bucket_id, encoded_key, quorum)
         has_quota = bucket.properties.max_bytes is not None and not request.upload.is_counted
         if has_quota:
             await self._require_capacity(bucket, request, length or 1)
@@ -186,6 +187,8 @@ class Coordinator(BucketOperations):
         """
         bucket = await self.replicas.find_bucket(bucket_name)
         quorum = self.replicas.quorum_for(bucket, options, "delete")
+        encoded_key = record_key(key, version_id or NULL).encode()
+        self.replicas.writer.require_writer(bucket.bucket_id, encoded_key, quorum, is_delete=True)
         if expect != "any":
             await self._check_expected_existence(bucket, key, options, expect, attempt)
         # Only a `PermissionGuard` can accompany a context, and the context already protects newer
@@ -195,7 +198,6 @@ class Coordinator(BucketOperations):
         if conditional is not None:
             conditional = conditional._replace(author=author)
             await self._conditional_writer.check(conditional, is_large=False)
-        encoded_key = record_key(key, version_id or NULL).encode()
         request = WriteRequest(
             bucket.bucket_id,
             encoded_key,

@@ -48,6 +48,8 @@ class QuorumOptions:
     is_exact: bool = False
     """True if the request is linearizable: both it and its last-write-wins bucket use strict
     majority quorums. Conditional writes require this."""
+    migration_run: str = ""
+    """See `RequestOptions.migration_run`."""
 
     @property
     def listing_n(self) -> int:
@@ -109,6 +111,7 @@ def resolve_options(
         strict=quorum == "strict",
         keeps_latest=properties.conflicts == "latest",
         timeout=min(options.timeout or defaults.timeout, defaults.timeout),
+        migration_run=options.migration_run,
     )
 
 

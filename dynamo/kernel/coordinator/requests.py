@@ -31,6 +31,8 @@ class RequestOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds until the request fails. The cluster's default is the upper limit."""
     brief: bool = False
     """Whether a read may omit long chunk lists. `Coordinator.stream` fetches them on demand."""
+    migration_run: str = ""
+    """The id of the migration's run that makes the request (`migration_guard`), or ""."""
 
 
 STRICT = RequestOptions(quorum="strict")

@@ -16,7 +16,7 @@ replicas sync in parallel.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from functools import partial
 
 import attrs
@@ -28,13 +28,16 @@ from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.client_retries import OtherAttemptStored, RetryDeduplicator
 from dynamo.kernel.coordinator.issuer_affinity import IssuerAffinity, KeyInFlight
 from dynamo.kernel.coordinator.local_writes import LocalWrite, LocalWrites
+from dynamo.kernel.coordinator.migration_guard import require_record_writer
 from dynamo.kernel.coordinator.older_members import FirstReleaseCompat
+from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.reads import ReadCoordinator, ReplicaResponses
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
 from dynamo.kernel.coordinator.requests import Attempt, WriteResult
 from dynamo.kernel.coordinator.timestamp_reads import TimestampQuery
 from dynamo.kernel.coordinator.write_request import WriteRequest, require_reachable
 from dynamo.kernel.model import isolated_writes
+from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.dates import DateBasis, Dating, latest_dating, with_date
 from dynamo.kernel.model.record import Context, Record, join_contexts
 from dynamo.kernel.model.size_limits import SIBLINGS_LOGGED, VERSIONS_MAX, check_sibling_limits
@@ -64,6 +67,8 @@ class WriteCoordinator:
     has_feed_consumers: Callable[[bytes], bool] = lambda bucket_id: False
     """Returns True if the change feed of the bucket with this id has consumers."""
     older_members: FirstReleaseCompat | None = None
+    migrating: Mapping[bytes, Bucket] = attrs.field(factory=dict)
+    """See `BucketTable.migrating`."""
     reader: ReadCoordinator = attrs.field(init=False)
     retries: RetryDeduplicator = attrs.field(init=False)
     local_writes: LocalWrites = attrs.field(init=False)
@@ -96,6 +101,14 @@ class WriteCoordinator:
                 self.affinity.leave(request.record_id)
             self.writes_in_progress -= 1
             replication.in_flight.leave(epoch)
+
+    def require_writer(
+        self, bucket_id: bytes, key: bytes, quorum: QuorumOptions, *, is_delete: bool = False
+    ) -> None:
+        """Raise `BucketMigrating` or `MigrationRunEnded` if a migration forbids this write."""
+        if self.migrating or quorum.migration_run:
+            run_id = quorum.migration_run
+            require_record_writer(self.migrating, bucket_id, key, run_id, is_delete=is_delete)
 
 
 @attrs.define(eq=False, repr=False)
@@ -248,6 +261,14 @@ class QuorumWrite:
         quorum = self.request.quorum
         return not (quorum.keeps_latest and quorum.w > 1 and self.preference.all_healthy)
 
+    def _require_wanted(self) -> None:
+        """Make the last checks before the version exists. Nothing may wait between the two."""
+        request = self.request
+        require_client(request.client_left)
+        self.writer.require_writer(
+            request.bucket_id, request.key, request.quorum, is_delete=request.draft is None
+        )
+
     # A dot from a local commit.
 
     async def _commit_and_replicate(self) -> WriteResult:
@@ -262,7 +283,7 @@ class QuorumWrite:
             missed_context = await self._catch_up()
             if self.request.needs_timestamp_read:
                 await self._raise_stamp(local_name)
-            require_client(self.request.client_left)
+            self._require_wanted()
             fan_out = self._submit_commit(missed_context)
             await fan_out.outcome
         except (StorageFault, Overloaded) as error:
@@ -358,7 +379,7 @@ class QuorumWrite:
         self.replaced = max(self.replaced, reservation.dating)
         if request.needs_timestamp_read:
             await self._raise_stamp(issuer)
-        require_client(request.client_left)
+        self._require_wanted()
         record = self._supersede(reservation)
         fan_out = self._make_fan_out()
         if self.key_in_flight is not None:

@@ -80,6 +80,13 @@ def with_current_date(draft: Version, now_ms: int, replaced: Dating) -> Version:
     return _store_date(draft, draft.stamp, date_ms, now_ms, replaced)
 
 
+def with_imported_date(draft: Version, date_ms: int) -> Version:
+    """Give a version that has its timestamp the date that it had in another store."""
+    if date_ms == wall_ms_of(draft.stamp):
+        return draft
+    return _store_date(draft, draft.stamp, date_ms, wall_ms_of(draft.stamp), NEW_FILE)
+
+
 def _store_date(draft: Version, stamp: int, date_ms: int, now_ms: int, replaced: Dating) -> Version:
     entries = {
         DATE_META: f"{stamp} {date_ms}",

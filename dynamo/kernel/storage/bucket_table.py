@@ -21,6 +21,7 @@ from dynamo.kernel.merkle import MASK
 from dynamo.kernel.model.bucket import ENTRY_PREFIX, GENERATIONS_MAX, Bucket, RetainedBucket
 from dynamo.kernel.model.bucket_limits import bucket_id_of, estimate_entry_size
 from dynamo.kernel.model.formats.entries import bucket_id_of_permission
+from dynamo.kernel.model.formats.migration import MIGRATION_RUN
 from dynamo.kernel.storage.buckets import digests, index
 from dynamo.kernel.storage.buckets.loader import TableLoader
 from dynamo.kernel.storage.buckets.merge_job import (
@@ -92,6 +93,9 @@ class BucketTable:
     in_doubt_ids: set[bytes] = attrs.field(factory=set)
     """Ids of buckets that an earlier deletion may still apply to
     (`Bucket.is_deletion_in_doubt`)."""
+
+    migrating: dict[bytes, Bucket] = attrs.field(factory=dict)
+    """The buckets with an unfinished migration, by bucket id. `uncommitted` states count."""
 
     sizes: Counter[bytes] = attrs.field(factory=Counter)
     """The memory used by each bucket and its permissions, by bucket id."""
@@ -283,6 +287,14 @@ class BucketTable:
                 self.uncommitted[bucket.name] = state
                 if state.is_system_entry:
                     self._notify_entry_watchers(state)
+                else:
+                    self._update_migrating(state)
+
+    def _update_migrating(self, state: Bucket) -> None:
+        if state.exists and state.properties.document(MIGRATION_RUN):
+            self.migrating[state.bucket_id] = state
+        else:
+            self.migrating.pop(state.bucket_id, None)
 
     def _adjust(self, incoming: Bucket) -> Bucket:
         if self.incoming_filter is None:
@@ -433,6 +445,8 @@ class BucketTable:
         self.retained.update({retained.bucket.bucket_id: retained for retained in bucket.retained})
         self.live.pop(old_state.bucket_id, None)
         self.in_doubt_ids.discard(old_state.bucket_id)
+        self.migrating.pop(old_state.bucket_id, None)
+        self._update_migrating(self.uncommitted.get(bucket.name, bucket))
         if bucket.exists:
             self.live[bucket.bucket_id] = bucket
             self.retained.pop(bucket.bucket_id, None)

@@ -141,6 +141,7 @@ RESTORED_SNAPSHOTS = RELEASE_0_12  # Buckets record the last snapshot that was r
 
 # Release 0.13.0.
 RELEASE_0_13 = 14
+MIGRATIONS = RELEASE_0_13  # Every member refuses clients' writes to a bucket that is migrating.
 
 SPEAKS = (FIRST_RELEASE, RELEASE_0_13)
 """The oldest and newest protocol version that this release supports."""

@@ -7,7 +7,8 @@ from random import Random
 import pytest
 from blake3 import blake3
 
-from dynamo.features.s3.checksums import encode_digest, new_checksum
+from dynamo.features.s3.checksum_algorithms import new_checksum
+from dynamo.features.s3.checksums import encode_digest
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.timeouts import SILENCE_S
 from tests.features.file_operations.store import (

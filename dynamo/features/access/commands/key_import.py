@@ -79,7 +79,7 @@ def import_keys(
             ExportedKey(name, disabled="it is no longer in the export") for name in missing_ids
         ]
     if not session.as_json:
-        print_table(("ID", "POLICIES"), [(key.id, _describe_policies(key)) for key in keys])
+        print_table(("ID", "POLICIES"), [(key.id, describe_policies(key)) for key in keys])
     click.echo(f"Warning: {_DIFFERENCES}", err=True)
     warn_if_open(client)
     if keys:
@@ -90,7 +90,7 @@ def import_keys(
         report = (
             _disable_key(client, key)
             if key.disabled
-            else _import_key(client, key, existing_keys.get(key.id))
+            else import_key(client, key, existing_keys.get(key.id))
         )
         reports.append(_print_report(report))
     if session.as_json:
@@ -120,7 +120,7 @@ def _is_root(key: Json) -> bool:
     return owns_all and not (key.get("imported") or key.get("policy") or key.get("disabled"))
 
 
-def _describe_policies(key: ExportedKey) -> str:
+def describe_policies(key: ExportedKey) -> str:
     if key.disabled:
         return f"disabled: {key.disabled}"
     limit = ", limited by a session policy" if key.session_policy else ""
@@ -146,7 +146,7 @@ def _disable_key(client: NodeClient, key: ExportedKey) -> _ImportReport:
     return _ImportReport(key.id, problems=[problem])
 
 
-def _import_key(client: NodeClient, key: ExportedKey, existing_key: Json | None) -> _ImportReport:
+def import_key(client: NodeClient, key: ExportedKey, existing_key: Json | None) -> _ImportReport:
     field_names = ("secret", "user", "policies", "session_policy", "expires")
     body = {name: getattr(key, name) for name in field_names}
     path = f"/v1/keys/{quote_segment(key.id)}/import"

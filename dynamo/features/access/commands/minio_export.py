@@ -78,6 +78,11 @@ def list_keys(export: Mapping[str, Json], root_users: Collection[str]) -> Iterat
             yield _validate_policies(_read_account(export, name, account, root_users))
 
 
+def make_root_key(name: str, secret: str) -> ExportedKey:
+    """Return the key of MinIO's root user, which the export omits."""
+    return ExportedKey(name, secret, name, {"root": _wildcard_policy("Allow")})
+
+
 def _read_account(
     export: Mapping[str, Json], name: str, account: Json, root_users: Collection[str]
 ) -> ExportedKey:

@@ -43,7 +43,7 @@ from dynamo.features.backup.rules.snapshots import BackupState, snapshot_file_na
 from dynamo.features.backup.status_line import CLOCK_SKEW_S
 from dynamo.kernel.model.formats.last_backup import LastBackup
 from dynamo.runtime.paths import exists
-from dynamo.text.phrases import format_count, format_seconds, format_size
+from dynamo.text.phrases import format_count, format_names, format_seconds, format_size
 from dynamo.text.quantities import refuse_ambiguous_minutes
 from dynamo.text.timestamps import timestamp
 
@@ -214,6 +214,11 @@ class _BackupJob:
             )
 
     def _save_snapshot(self) -> BackupState:
+        if names := format_names(self.catalog.migrating):
+            self.warnings.add(
+                f"These buckets are skipped, because their migration is unfinished: {names}. "
+                "Back up again after `dynamo migrate --finish`."
+            )
         with ProgressBar(self.client.timing, in_bytes=True) as bar:
             progress = BackupProgress(bar)
             run = BackupRun(self.client, self.repo, progress, self.catalog, self.compares_all)

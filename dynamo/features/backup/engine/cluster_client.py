@@ -41,7 +41,11 @@ _PATH = "/v1/backup/"
 class BackupClient:
     """The backup routes of a cluster. Threads may share it."""
 
-    def __init__(self, session: Session, timeout_s: float = RESPONSE_TIMEOUT_S) -> None:
+    def __init__(
+        self, session: Session, timeout_s: float = RESPONSE_TIMEOUT_S, *, path: str = _PATH
+    ) -> None:
+        """`path` is the prefix of the routes for `send`."""
+        self._path = path
         self.timing = session.timing
         self._client = session.client(timeout_s)
         self._session = session
@@ -59,7 +63,9 @@ class BackupClient:
 
     def read_catalog(self, known_digests: frozenset[int] | None = None) -> Catalog:
         """Fetch the cluster's buckets, access keys and permissions. See `CatalogWanted`."""
-        response = _post(self._client, "catalog", protocol.CatalogWanted(known_digests), read_all)
+        response = _post(
+            self._client, _PATH + "catalog", protocol.CatalogWanted(known_digests), read_all
+        )
         if response.status in (404, 405):  # Releases before 0.7.0 send all revocations at once.
             response = self._client.request("GET", _PATH + "catalog", accept=(404,))
         if response.status == 404:
@@ -83,7 +89,7 @@ class BackupClient:
         size: int = 0,
     ) -> Any:
         """Send a request followed by `size` bytes of `contents`, and decode the response."""
-        response = _post(self._client, route, request, read_all, contents, size)
+        response = _post(self._client, self._path + route, request, read_all, contents, size)
         if response.status != 200:
             raise self._client.make_failure(response)
         return msgspec.msgpack.decode(response.body, type=response_type)
@@ -110,7 +116,7 @@ class BackupClient:
 
     def is_readable(self, request: protocol.ContentWanted) -> bool:
         """Return True if the cluster can read a range of a version."""
-        response = _post(self._client, "verify", request, read_all)
+        response = _post(self._client, _PATH + "verify", request, read_all)
         if response.status == 200:
             return msgspec.msgpack.decode(response.body, type=bool)
         if response.status != 404:
@@ -141,13 +147,13 @@ class BackupClient:
                     on_chunk(chunk, data)
             return None
 
-        if (refusal := _post(self._client, "content", request, read_chunks)) is not None:
+        if (refusal := _post(self._client, _PATH + "content", request, read_chunks)) is not None:
             raise self._client.make_failure(refusal)
 
 
 def _post(
     client: NodeClient,
-    route: str,
+    path: str,
     request: msgspec.Struct,
     read_response: Callable[[StreamedResponse], Any],
     contents: Callable[[], Iterable[bytes]] = tuple,
@@ -155,6 +161,4 @@ def _post(
 ) -> Any:
     head = protocol.frame(request)
     headers = {"Content-Type": protocol.MEDIA_TYPE, "Content-Length": str(len(head) + size)}
-    return client.exchange(
-        "POST", _PATH + route, headers, read_response, lambda: chain([head], contents())
-    )
+    return client.exchange("POST", path, headers, read_response, lambda: chain([head], contents()))

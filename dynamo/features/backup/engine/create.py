@@ -101,7 +101,9 @@ class BackupRun:
         time_ms = max([now_ms, *(snapshot_ms + 1 for snapshot_ms in self.repo.list_snapshots())])
         # A shorter retention is stored only after pruning has applied it.
         keep_ms = (keep_ms or KEEP_MS) if base is None else max(keep_ms or 0, base.keep_ms)
-        self._snapshot = BackupState(time_ms, keep_ms, replace(catalog, buckets=()), ())
+        self._snapshot = BackupState(
+            time_ms, keep_ms, replace(catalog, buckets=(), migrating=()), ()
+        )
         self._checkpointed_at = timing.now()
         if base is not None:
             self._add_sealing_keys(base.catalog)  # Unreadable files keep their old encrypted copy.

@@ -185,6 +185,9 @@ class Catalog(msgspec.Struct, frozen=True):
     is_merging: bool = False
     """True while listings may lack files, because two stores have merged."""
 
+    migrating: tuple[str, ...] = ()
+    """The buckets that `buckets` omits, because their migration is unfinished. It is not saved."""
+
 
 _EXTRA_FIELDS = [
     field

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
+from typing import Protocol
 
 import attrs
 
@@ -17,7 +18,6 @@ from dynamo.features.access.rules.signature_v4 import (
     sign,
     signing_key,
 )
-from dynamo.features.mirrors.s3_client.errors import StoreRefused
 from dynamo.text.keys import StoreKey
 from dynamo.text.urls import TargetUrl
 
@@ -27,6 +27,14 @@ _REGION_IN_HOST = re.compile(
     r"(?:^|\.)s3[.-](?:.*\.)?([a-z]{2}(?:-[a-z]+)+-[0-9]+)\.(?:vpce\.)?"
     r"(?:amazonaws\.com(?:\.cn)?|backblazeb2\.com)$"
 )
+
+
+class Refusal(Protocol):
+    """An error response. The command line, which has no `StoreRefused`, also signs requests."""
+
+    store_code: str
+    region: str
+    date: str
 
 
 def guess_region(url: TargetUrl, region: str) -> str:
@@ -63,7 +71,7 @@ class S3RequestSigner:
         fields[b"authorization"] = b"%b Credential=%b/%b, SignedHeaders=%b, Signature=%b" % parts
         return fields
 
-    def adapt_to_error(self, error: StoreRefused) -> bool:
+    def adapt_to_error(self, error: Refusal) -> bool:
         """Adopt the region or time from an error response. Return False if it has neither."""
         if error.store_code in ("AuthorizationHeaderMalformed", "InvalidRegion") and error.region:
             self.region = error.region

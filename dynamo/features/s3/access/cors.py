@@ -112,12 +112,7 @@ async def get_cors(store: S3Store, call: S3Call) -> HttpResponse:
 @operations.route("PUT /bucket?cors", "PutBucketCORS")
 async def put_cors(store: S3Store, call: S3Call) -> HttpResponse:
     root = parse_xml(await read_verified_body(store, call), "CORSConfiguration", call)
-    rules = [_read_rule(child) for child in root]
-    try:
-        check_rules(rules)
-    except InvalidCors as error:
-        raise S3Error(400, error.s3_code, str(error)) from None
-    await change_configuration(store, call, {CORS: encode_rules(rules)})
+    await change_configuration(store, call, {CORS: encode_rules(read_cors_rules(root))})
     return HttpResponse(200, [])
 
 
@@ -125,6 +120,16 @@ async def put_cors(store: S3Store, call: S3Call) -> HttpResponse:
 async def delete_cors(store: S3Store, call: S3Call) -> HttpResponse:
     await change_configuration(store, call, {CORS: ""})
     return HttpResponse(204, [])
+
+
+def read_cors_rules(root: ElementTree.Element) -> list[CorsRule]:
+    """Parse a `CORSConfiguration` element. Raise `S3Error` if it is invalid."""
+    rules = [_read_rule(child) for child in root]
+    try:
+        check_rules(rules)
+    except InvalidCors as error:
+        raise S3Error(400, error.s3_code, str(error)) from None
+    return rules
 
 
 def _read_rule(rule: ElementTree.Element) -> CorsRule:

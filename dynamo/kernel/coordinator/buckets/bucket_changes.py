@@ -30,6 +30,7 @@ from dynamo.kernel.coordinator.buckets.bucket_ballots import BucketBallotRunner,
 from dynamo.kernel.coordinator.buckets.bucket_consensus import BucketConsensus
 from dynamo.kernel.coordinator.buckets.bucket_register import RETRY_S, BucketRegister
 from dynamo.kernel.coordinator.client_disconnects import require_client
+from dynamo.kernel.coordinator.migration_guard import require_writer
 from dynamo.kernel.coordinator.older_members import FirstReleaseCompat
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.coordinator.requests import Attempt, never_disconnects, reject_replaced_retry
@@ -312,6 +313,7 @@ class BucketCoordinator:
             return await self._replay_response(bucket, applied_stamp, deadline)
         if not bucket.exists:
             raise NoSuchBucket(name)
+        require_writer(bucket, run_id="")
         require(bucket)
         stamp = self._next_stamp(bucket)
         deleted_state = record_attempt(

@@ -118,6 +118,8 @@ class BucketCloser:
         return True
 
     async def require_empty(self, name: str, refusal: Exception) -> None:
+        """Raise `refusal` if a bucket has files, old versions or delete markers."""
+
         async def reject_any_file(scan: MergedScan) -> None:
             records = DeadKeySkippingScan(scan, TOMBSTONES, is_bounded=True)
             while (entry := await records.next()) is not None:

@@ -12,6 +12,7 @@ from typing import Literal, NamedTuple
 
 from dynamo.kernel.model.bucket import CLOSING, DELETION
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
+from dynamo.kernel.model.formats.migration import MIGRATION_RUN, MIGRATION_STATE
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
 
 IMPORTS = "imports"
@@ -23,7 +24,10 @@ CONFLICT = "merge-conflict"
 SNAPSHOT = "restored-snapshot"
 """The configuration entry with the time of the newest snapshot that a bucket has received whole."""
 
-BOOKKEEPING = (CLOSING, DELETION, IMPORTS, CONFLICT, SNAPSHOT, "listened", "restored", "restoring")
+BOOKKEEPING = (
+    *(CLOSING, DELETION, IMPORTS, CONFLICT, SNAPSHOT, MIGRATION_RUN, MIGRATION_STATE),
+    *("listened", "restored", "restoring"),
+)
 """The entries that are no settings, because the cluster writes them for itself."""
 
 MergeRule = Literal["withhold", "older", "older silently", "either", "combine"]

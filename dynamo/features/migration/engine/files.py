@@ -1,0 +1,176 @@
+"""Lists and reads the files of one bucket of the source. All methods raise `SourceError`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from xml.etree.ElementTree import Element
+
+import attrs
+
+from dynamo.features.migration.engine.source import SourceError, SourceResponse
+from dynamo.features.migration.engine.store import SourceStore
+from dynamo.features.migration.rules.entries import (
+    Headers,
+    SourceEntry,
+    normalize_etag,
+    parse_entries,
+    read_attributes,
+)
+from dynamo.features.migration.rules.protocol import PARTS_MAX, Attributes
+from dynamo.features.migration.rules.verification import count_parts
+from dynamo.features.mirrors.s3_client.listing import make_listing_query
+from dynamo.features.tags.rules import decode_tags
+
+PAGE_SIZE = 1000
+
+EMPTY_PAGES_MAX = 1000
+"""How many pages in a row may be empty, before a listing counts as endless."""
+
+_WITH_CHECKSUM = {"x-amz-checksum-mode": "ENABLED"}
+_LOCK_PREFIX = "x-amz-object-lock-"
+
+
+class VersionChanged(SourceError):
+    def __init__(self) -> None:
+        super().__init__("The source serves other content than it lists.", 412)
+
+
+@attrs.frozen(repr=False)
+class SourceFiles:
+    store: SourceStore
+    bucket: str
+    has_locks: bool
+
+    def list_pages(self, prefix: str = "") -> Iterator[list[SourceEntry]]:
+        """Yield all versions from MinIO, and the current files from other stores."""
+        with_versions = self.store.identity.is_minio
+        common_query = make_listing_query(prefix, with_versions=with_versions)
+        common_query |= {"max-keys": str(PAGE_SIZE)} | (
+            {"metadata": "true"} if with_versions else {}
+        )
+        query: dict[str, str] | None = {}
+        empty_count = 0
+        while query is not None:
+            root = self.store.client.get_xml(f"/{self.bucket}", common_query | query)
+            try:
+                entries, next_query = parse_entries(root, with_versions=with_versions)
+            except ValueError as error:
+                raise SourceError(f"The source's response {error}.", 200) from None
+            empty_count = 0 if entries else empty_count + 1
+            if next_query in (query, {}) or empty_count > EMPTY_PAGES_MAX:
+                raise SourceError("The source's listing does not advance.", 200)
+            yield entries
+            query = next_query
+
+    def find_listed(self, key: str, version_id: str) -> SourceEntry | None:
+        """Return a version as the source lists it now."""
+        for page in self.list_pages(key):
+            for entry in page:
+                if (entry.key, entry.version_id) == (key, version_id):
+                    return entry
+            if page and page[-1].key != key:
+                break
+        return None
+
+    def exists(self, key: str, version_id: str) -> bool:
+        """Return False only if the store itself says that a version or delete marker is gone."""
+        try:
+            # The answer to a HEAD would not tell a missing file from a missing bucket.
+            response = self.store.client.open(
+                "GET", self._path(key), self._query(version_id), {"range": "bytes=0-0"}
+            )
+        except SourceError as error:
+            if error.status in (405, 416):  # It is a delete marker, or empty.
+                return True
+            if error.is_absence:
+                return False
+            raise
+        response.close()
+        return True
+
+    def head(self, key: str, version_id: str) -> Headers:
+        return self.store.client.head(self._path(key), self._query(version_id), _WITH_CHECKSUM)
+
+    def describe(self, entry: SourceEntry) -> Headers:
+        """Return the headers of a listed version. Raises `VersionChanged`."""
+        return _require_version(entry, self.head(entry.key, entry.version_id))
+
+    def open(self, entry: SourceEntry, span: tuple[int, int] | None = None) -> SourceResponse:
+        """Request a listed version, or a half-open range of it. Raises `VersionChanged`."""
+        headers = {"range": f"bytes={span[0]}-{span[1] - 1}"} if span else _WITH_CHECKSUM
+        query = self._query(entry.version_id)
+        response = self.store.client.open("GET", self._path(entry.key), query, headers)
+        try:
+            _require_version(entry, response.headers)
+            if span and response.headers.get("content-range") != (
+                f"bytes {span[0]}-{span[1] - 1}/{entry.size}"
+            ):
+                raise SourceError("The source sent another range than was requested.")
+        except SourceError:
+            response.close()
+            raise
+        return response
+
+    def read_part_sizes(self, entry: SourceEntry) -> list[int]:
+        """Return the sizes of a version's parts, or nothing if the source does not reveal them."""
+        count = count_parts(entry.etag)
+        sizes = list[int]()
+        while len(sizes) < count <= PARTS_MAX:
+            query = self._query(entry.version_id) | {"partNumber": str(len(sizes) + 1)}
+            try:
+                headers = self.store.client.head(self._path(entry.key), query)
+            except SourceError as error:
+                if error.status not in (400, 416, 501):
+                    raise
+                return []
+            length = headers.get("content-length", "")
+            is_part = headers.get("x-amz-mp-parts-count") == str(count) and length.isdecimal()
+            if not is_part or int(length) + sum(sizes) > entry.size:
+                return []
+            sizes.append(int(length))
+        return sizes if sum(sizes) == entry.size else []
+
+    def read_attributes(self, entry: SourceEntry, headers: Headers) -> Attributes:
+        """Return the tags and locks of a version that has these headers.
+
+        Listings and headers omit what the key may not read. So an omission is confirmed by a
+        request, which fails for such a key.
+        """
+        tags = decode_tags(entry.attributes.tags) if entry.attributes else {}
+        if int(headers.get("x-amz-tagging-count") or 0) != len(tags):
+            elements = self._read_document(entry, "tagging").iterfind("TagSet/Tag")
+            tags = {tag.findtext("Key", ""): tag.findtext("Value", "") for tag in elements}
+        locks = dict(headers)
+        if self.has_locks and not self.store.is_root:
+            if _LOCK_PREFIX + "mode" not in locks:
+                root = self._read_document(entry, "retention")
+                locks[_LOCK_PREFIX + "mode"] = root.findtext("Mode", "")
+                locks[_LOCK_PREFIX + "retain-until-date"] = root.findtext("RetainUntilDate", "")
+            if _LOCK_PREFIX + "legal-hold" not in locks:
+                is_held = self._read_document(entry, "legal-hold").findtext("Status") == "ON"
+                locks[_LOCK_PREFIX + "legal-hold"] = "ON" if is_held else ""
+        try:
+            return read_attributes(locks, tags.items())
+        except ValueError as error:
+            raise SourceError(f"Its lock {error}.", 200) from None
+
+    def _read_document(self, entry: SourceEntry, name: str) -> Element:
+        query = self._query(entry.version_id) | {name: ""}
+        try:
+            return self.store.client.get_xml(self._path(entry.key), query)
+        except SourceError as error:
+            if error.status not in (400, 404) or error.is_absence or name == "tagging":
+                raise
+            return Element("None")
+
+    def _path(self, key: str) -> str:
+        return f"/{self.bucket}/{key}"
+
+    def _query(self, version_id: str) -> dict[str, str]:
+        return {"versionId": version_id} if self.store.identity.is_minio else {}
+
+
+def _require_version(entry: SourceEntry, headers: Mapping[str, str]) -> Headers:
+    if normalize_etag(headers.get("etag", "")) != entry.etag:
+        raise VersionChanged
+    return headers

@@ -1,0 +1,97 @@
+"""Finds the keys that MinIO stores but does not list: `img/1` hides `img/1/thumb`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from email.utils import parsedate_to_datetime
+
+import attrs
+
+from dynamo.features.migration.engine.files import SourceFiles
+from dynamo.features.migration.engine.inventory import Inventory
+from dynamo.features.migration.engine.source import SourceError
+from dynamo.features.migration.engine.store import ADMIN_PATH
+from dynamo.features.migration.rules.entries import SourceEntry, normalize_etag
+from dynamo.features.migration.rules.inspection import (
+    ArchiveReader,
+    VersionHint,
+    decrypt_answer,
+    key_of,
+    read_versions,
+)
+from dynamo.features.migration.rules.protocol import Attributes
+
+SEARCH_TIMEOUT_S = 1800.0
+"""MinIO is silent while it walks through a drive."""
+
+_PATTERN = "**/*/xl.meta"
+"""Without the single star, MinIO misses the keys that end in a name with a backslash."""
+
+_SYSTEM_FOLDER = ".minio.sys"
+_DRIVE_FILE = "format.json"
+_ERROR_FILE = "GetRawData-err.txt"
+
+
+@attrs.frozen(repr=False)
+class HiddenKeySearch:
+    files: SourceFiles
+    inventory: Inventory
+
+    def run(self, *, is_listing_empty: bool) -> Iterator[tuple[str, str]]:
+        """Add the unlisted versions to the inventory, which must have the listing.
+
+        Yield each key that cannot be read, with the reason. Raises `SourceError`.
+        """
+        bucket = self.files.bucket
+        suffix = f"{_SYSTEM_FOLDER}/{_DRIVE_FILE}"
+        drives = [n for n, _ in self._inspect(_SYSTEM_FOLDER, _DRIVE_FILE) if n.endswith(suffix)]
+        folders = tuple(f"{name.removesuffix(suffix)}{bucket}/" for name in drives)
+        has_found_any = False
+        for path, meta in self._inspect(bucket, _PATTERN):
+            key = key_of(path, folders)
+            has_found_any |= bool(key)
+            if key and not self.inventory.has_key(bucket, key):
+                try:
+                    self.inventory.add_hints(key, read_versions(meta))
+                except ValueError:
+                    yield key, "MinIO does not list it, and its versions cannot be determined."
+        if not (has_found_any or is_listing_empty):
+            raise SourceError("The search did not even find the listed files.", 200)
+        for key, hint in self.inventory.list_hints():
+            try:
+                self.inventory.add_entries(bucket, list(self._confirm(key, hint)))
+            except SourceError as error:
+                yield key, f"MinIO does not list it, and it cannot be read. {error}"
+
+    def _inspect(self, folder: str, pattern: str) -> Iterator[tuple[str, bytes]]:
+        query = {"volume": folder, "file": pattern}
+        client = self.files.store.client
+        response = client.open("GET", ADMIN_PATH + "inspect-data", query, None, SEARCH_TIMEOUT_S)
+        with closing(response):
+            try:
+                for name, content in ArchiveReader(decrypt_answer(response.read)):
+                    if name == _ERROR_FILE:
+                        raise SourceError(content[:300].decode(errors="replace"), 200)
+                    yield name, content
+            except ValueError as error:
+                raise SourceError(f"The source's response {error}.", 200) from None
+
+    def _confirm(self, key: str, hint: VersionHint) -> Iterator[SourceEntry]:
+        """Yield the version if S3 knows it. A drive may have the remains of a deleted one."""
+        date_ms = max(hint.date_ns // 1_000_000, 0)
+        if not self.files.exists(key, hint.version_id):
+            return
+        if hint.is_marker:
+            yield SourceEntry(key, hint.version_id, date_ms, "", 0, True, Attributes())
+            return
+        headers = self.files.head(key, hint.version_id)
+        try:
+            date_s = int(parsedate_to_datetime(headers["last-modified"]).timestamp())
+            size = int(headers["content-length"])
+        except (KeyError, ValueError):
+            raise SourceError("The source's response lacks its date or size.", 200) from None
+        date_ms = date_ms if date_ms // 1000 == date_s else max(date_s, 0) * 1000
+        yield SourceEntry(
+            key, hint.version_id, date_ms, normalize_etag(headers.get("etag", "")), size
+        )

@@ -1,0 +1,134 @@
+"""Adds MinIO's users and service accounts. It never changes a key that the cluster has."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Literal
+
+import attrs
+
+from dynamo.features.access.commands.key_import import describe_policies, import_key
+from dynamo.features.access.commands.minio_export import (
+    ExportedKey,
+    list_external_users,
+    list_keys,
+    make_root_key,
+)
+from dynamo.features.migration.engine.report import Report
+from dynamo.features.migration.engine.store import SourceStore
+from dynamo.features.migration.engine.target import TargetClient
+from dynamo.features.migration.rules.policies import list_reached_buckets
+from dynamo.features.migration.rules.protocol import KeyComparison, KeyToCompare
+from dynamo.text.phrases import format_names, iso_to_epoch_seconds
+
+Consent = Literal["", "root", "wide"]
+
+CONSENT_OPTIONS: dict[Consent, str] = {"root": "--add-root-key", "wide": "--add-wide-keys"}
+
+
+@attrs.define(eq=False)
+class PlannedKey:
+    key: ExportedKey
+    outcome: Literal["new", "same", "differs", "skipped", "added", "failed"]
+    reason: str = ""
+    consent: Consent = ""
+    """The consent without which a new key is not added."""
+
+    def describe(self) -> tuple[str, str, str]:
+        """Return the key's row in the preview."""
+        option = f" Needs {CONSENT_OPTIONS[self.consent]}." if self.consent else ""
+        state = f"{self.outcome}. {self.reason}{option}" if self.reason else self.outcome
+        return self.key.id, describe_policies(self.key), state
+
+
+@attrs.frozen(repr=False)
+class KeyTransfer:
+    store: SourceStore
+    target: TargetClient
+    report: Report
+
+    def plan(self, migrated_names: Collection[str]) -> list[PlannedKey]:
+        """Compare the keys of both stores. `migrated_names` are the buckets of this run."""
+        store = self.store
+        if store.export is None:
+            if store.identity.is_minio:
+                self.report.add_loss(
+                    "The users and service accounts stay behind, because the key may not read "
+                    "them. Use MinIO's root key."
+                )
+            return []
+        if external_users := list_external_users(store.export):
+            self.report.warn(
+                f"LDAP and OpenID identities are not supported: {format_names(external_users)}."
+            )
+        other_names = [
+            bucket.name
+            for bucket in self.target.list_buckets().values()
+            if bucket.exists
+            and bucket.name not in migrated_names
+            and not (bucket.source and bucket.source.is_same_store(store.identity))
+        ]
+        return [self._plan_key(key, is_root, other_names) for key, is_root in self._list_keys()]
+
+    def _list_keys(self) -> Iterator[tuple[ExportedKey, bool]]:
+        """Yield each key, and whether it is root's."""
+        assert self.store.export is not None
+        own_key = self.store.client.key
+        if self.store.is_root:
+            yield make_root_key(own_key.id, own_key.secret), True
+        else:
+            self.report.warn("Root's keys are copied only if the command has MinIO's root key.")
+        root_users = [own_key.id] if self.store.is_root else []
+        for key in list_keys(self.store.export, root_users):
+            if root_users or key.user in self.store.export["users"]:
+                yield key, False
+
+    def _plan_key(self, key: ExportedKey, is_root: bool, other_names: list[str]) -> PlannedKey:
+        expires_s = iso_to_epoch_seconds(key.expires)
+        request = KeyToCompare(
+            key.id,
+            key.secret or "",
+            None if is_root else key.policies,
+            key.session_policy,
+            bool(key.disabled),
+            None if expires_s is None else int(expires_s),
+        )
+        found = self.target.migrations.send("keys", request, KeyComparison)
+        if found.differences:
+            names = format_names(found.differences)
+            return PlannedKey(key, "differs", f"The key here has another {names}, and is kept.")
+        if found.status == "exists":
+            return PlannedKey(key, "same")
+        if found.status == "revoked":
+            return PlannedKey(key, "skipped", "It was revoked here.")
+        if key.disabled:
+            return PlannedKey(key, "skipped", "It is not in use.")
+        if is_root:
+            return PlannedKey(key, "new", "It is MinIO's root key, and opens all buckets.", "root")
+        if names := format_names(
+            list_reached_buckets(key.policies.values(), key.session_policy, other_names)
+        ):
+            return PlannedKey(key, "new", f"It would also reach {names}.", "wide")
+        return PlannedKey(key, "new", " ".join(key.problems))
+
+    def add(self, planned_keys: list[PlannedKey], consents: Collection[Consent]) -> None:
+        for planned in planned_keys:
+            key_id = planned.key.id
+            if planned.outcome == "differs":
+                self.report.warn(f"{key_id}: {planned.reason}")
+            if planned.outcome != "new":
+                continue
+            if planned.consent and planned.consent not in consents:
+                planned.outcome = "skipped"
+                self.report.warn(
+                    f"{key_id}: Not added. {planned.reason} To add it, repeat the finish with "
+                    f"{CONSENT_OPTIONS[planned.consent]}."
+                )
+                continue
+            result = import_key(self.target.node, planned.key, None)
+            planned.outcome = "added" if result.outcome == "created" else "failed"
+            planned.consent = ""
+            planned.reason = " ".join((*result.problems, *result.warnings))
+            if planned.reason:
+                prefix = "Not added. " * (planned.outcome == "failed")
+                self.report.warn(f"{key_id}: {prefix}{planned.reason}")

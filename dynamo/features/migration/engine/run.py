@@ -1,0 +1,137 @@
+"""One run of `dynamo migrate`: selects the buckets, and takes each step for all of them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+
+import attrs
+
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
+from dynamo.features.migration.engine.bucket_sync import BucketSync, RunContext
+from dynamo.features.migration.engine.report import Report
+from dynamo.features.migration.engine.source import SourceError
+from dynamo.features.migration.engine.target import ends_run
+from dynamo.features.migration.rules.protocol import TargetBucket
+from dynamo.features.migration.rules.state import ABANDON_ADVICE
+from dynamo.text.phrases import escape_control_chars, format_names
+
+
+@attrs.define(eq=False, repr=False)
+class MigrationRun:
+    """A bucket that fails is left out of the later steps. Methods raise what ends the whole run."""
+
+    context: RunContext
+    selection: Sequence[str]
+    """The buckets that the user has named."""
+
+    store_report: Report = attrs.field(factory=Report, init=False)
+    reports: list[Report] = attrs.field(factory=list, init=False)
+    new_names: list[str] = attrs.field(factory=list, init=False)
+    taken_names: list[str] = attrs.field(factory=list, init=False)
+    """The buckets that exist here, but are not migrating yet."""
+
+    _syncs: list[BucketSync] = attrs.field(factory=list, init=False)
+    _source_buckets: Mapping[str, int] = attrs.field(factory=dict, init=False)
+
+    @property
+    def syncs(self) -> list[BucketSync]:
+        return [sync for sync in self._syncs if sync.report.status == "migrating"]
+
+    def count_losses(self) -> int:
+        return sum(report.counts["losses"] for report in (self.store_report, *self.reports))
+
+    def select_buckets(self) -> None:
+        """Decide what each bucket needs, and change nothing."""
+        context = self.context
+        targets = context.target.list_buckets()
+        self._source_buckets = context.store.list_buckets()
+        unfinished_names = [
+            bucket.name
+            for bucket in targets.values()
+            if bucket.status == "migrating"
+            and bucket.source
+            and (
+                bucket.source.is_same_store(context.store.identity)
+                or bucket.source.url == context.store.identity.url
+            )
+        ]
+        known_names = {*self._source_buckets, *unfinished_names}
+        if unknown_names := set(self.selection) - known_names:
+            names = escape_control_chars(format_names(unknown_names))
+            raise Failure(f"The source shows this key no bucket {names}.", EXIT_NOT_FOUND)
+        for name in sorted(set(self.selection) or known_names):
+            self._select_bucket(name, targets.get(name))
+        self._for_each(self._preview)
+
+    def _select_bucket(self, name: str, target: TargetBucket | None) -> None:
+        report = Report(name)
+        self.reports.append(report)
+        if target is not None and target.status == "finished":
+            report.status = "finished earlier"
+        elif name not in self._source_buckets:
+            report.fail(
+                "The source no longer shows this bucket, so nothing was changed. Check the URL "
+                f"and the key. {ABANDON_ADVICE}"
+            )
+        else:
+            self._syncs.append(BucketSync(self.context, name, self._source_buckets[name], report))
+            if target is None or target.status == "local":
+                (self.taken_names if target else self.new_names).append(name)
+
+    def _preview(self, sync: BucketSync) -> None:
+        """Find out before the question whether a migration can begin, and what stays behind."""
+        if sync.name in self.new_names + self.taken_names:
+            sync.begin(is_dry_run=True)
+
+    def synchronize(self) -> None:
+        context = self.context
+        self._for_each(
+            lambda sync: sync.begin(
+                is_dry_run=context.is_dry_run, takes_over=sync.name in self.taken_names
+            )
+        )
+        self._for_each(BucketSync.list_source)
+        self._for_each(BucketSync.plan)
+        for sync in self.syncs:
+            sync.report.count(listed=sync.planned["listed"])
+        if context.is_dry_run:
+            for sync in self.syncs:
+                planned = sync.planned
+                sync.report.count(
+                    copied=planned["copy"],
+                    bytes=planned["bytes"],
+                    updated=planned["changed"],
+                    removed=planned["removal"],
+                )
+            return
+        versions = sum(sync.planned["copy"] + sync.planned["review"] for sync in self.syncs)
+        size = sum(sync.planned["bytes"] for sync in self.syncs)
+        context.progress.begin("Copying", versions, size)
+        self._for_each(BucketSync.copy)
+        self._for_each(BucketSync.remove)
+
+    def check_unchanged(self) -> None:
+        self._for_each(BucketSync.check_unchanged)
+        buckets = self.context.store.list_buckets()
+        for sync in self.syncs:
+            if buckets.get(sync.name) != sync.created_ms:
+                sync.report.fail("The source's bucket was deleted during the run.")
+        if not self.selection and (names := buckets.keys() - self._source_buckets.keys()):
+            self.store_report.add_loss(
+                f"These buckets were created during the finish: {format_names(names)}."
+            )
+
+    def finish(self) -> None:
+        self._for_each(BucketSync.finish)
+
+    def _for_each(self, step: Callable[[BucketSync], None]) -> None:
+        for sync in self.syncs:
+            try:
+                step(sync)
+            except SourceError as error:
+                self.context.store.list_buckets()  # This ends the run if the source is down.
+                sync.report.fail(f"It could not be read, and nothing was removed here. {error}")
+            except Failure as failure:
+                if ends_run(failure) or failure.code == "not_implemented":
+                    raise
+                sync.report.fail(failure.message)

@@ -1,0 +1,84 @@
+"""Converts MinIO's bucket policies, and finds the buckets that an imported key would reach."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable
+from typing import Any
+
+from dynamo.features.access.rules.minio_rules import parse_minio_policy
+from dynamo.features.access.rules.policy_conditions import PolicyError
+from dynamo.features.access.rules.statements import Statement
+
+_PRINCIPAL_TYPE = "aws:PrincipalType"
+_ANONYMOUS = "Anonymous"
+_NAME_ONLY_ACTIONS = frozenset(("listallmybuckets", "getbucketlocation"))
+_WILDCARD = re.compile(r"[*?]|\$\{")
+
+
+def convert_minio_policy(text: str) -> str:
+    """Return a bucket policy that has here the effect that `text` has in MinIO, or "" for none.
+
+    MinIO applies it only to anonymous clients. So a statement about named principals has no
+    effect, and a Deny must not reach access keys. Raises `PolicyError`.
+    """
+    if "s3:versionid" in text.lower():
+        raise PolicyError("It tests version ids, which are different here.")
+    try:
+        policy = json.loads(text)
+        statements = [
+            _limit_to_anonymous(statement) if statement["Effect"] == "Deny" else statement
+            for statement in policy["Statement"]
+            if _names_everybody(statement["Principal"])
+        ]
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        raise PolicyError("It is not a policy in MinIO's format.") from None
+    if statements == policy["Statement"]:
+        return text
+    return json.dumps(policy | {"Statement": statements}) if statements else ""
+
+
+def _names_everybody(principal: Any) -> bool:
+    names = principal if isinstance(principal, str) else principal["AWS"]
+    return "*" in ([names] if isinstance(names, str) else names)
+
+
+def _limit_to_anonymous(statement: dict[str, Any]) -> dict[str, Any]:
+    conditions = statement.get("Condition", {})
+    tests = conditions.get("StringEquals", {})
+    if any(name.lower() == _PRINCIPAL_TYPE.lower() for name in tests):
+        raise PolicyError(f"A Deny tests {_PRINCIPAL_TYPE}, and could lock out access keys.")
+    tests = tests | {_PRINCIPAL_TYPE: _ANONYMOUS}
+    return statement | {"Condition": conditions | {"StringEquals": tests}}
+
+
+def list_reached_buckets(
+    policies: Iterable[str], session_policy: str, buckets: Iterable[str]
+) -> list[str]:
+    """Return the buckets that valid MinIO policies may open. Conditions and denials are ignored."""
+    limits = [list(policies), *([[session_policy]] if session_policy else [])]
+    statement_lists = [
+        [statement for text in texts for statement in parse_minio_policy(text).statements]
+        for texts in limits
+    ]
+    return [
+        bucket
+        for bucket in buckets
+        if all(any(_may_allow(s, bucket) for s in statements) for statements in statement_lists)
+    ]
+
+
+def _may_allow(statement: Statement, bucket: str) -> bool:
+    actions = statement.actions
+    if statement.effect != "allow" or (
+        not actions.is_negated and _NAME_ONLY_ACTIONS.issuperset(actions.items)
+    ):
+        return False
+    resources = statement.resources
+    return resources.is_negated or any(_may_match(pattern, bucket) for pattern in resources.items)
+
+
+def _may_match(pattern: str, bucket: str) -> bool:
+    name, *rest = _WILDCARD.split(pattern.partition("/")[0], 1)
+    return bucket.startswith(name) if rest else bucket == name

@@ -1,0 +1,161 @@
+"""Converts the source's bucket settings with the parsers of the S3 port, which are slow to load."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from itertools import count
+
+import attrs
+
+from dynamo.errors import CallersFault, UnsupportedFeature
+from dynamo.features.access.rules import cors
+from dynamo.features.access.rules.bucket_rules import POLICY
+from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
+from dynamo.features.lifecycle import aws_format
+from dynamo.features.lifecycle.rules import LIFECYCLE, encode_rules
+from dynamo.features.migration.rules.policies import convert_minio_policy
+from dynamo.features.migration.rules.protocol import SourceSettings
+from dynamo.features.migration.rules.state import choose_settings
+from dynamo.features.object_lock.s3_operations import read_lock_config
+from dynamo.features.s3.access.cors import read_cors_rules
+from dynamo.features.s3.errors import malformed_xml
+from dynamo.features.s3.tagging import read_tags
+from dynamo.features.s3.xml import parse_xml
+from dynamo.features.tags.rules import BUCKET_TAGS_MAX, TAGS
+from dynamo.features.webhooks.rules.notification import Notification, WebhookStart
+from dynamo.features.webhooks.s3_operations import read_event_rules, require_webhooks
+from dynamo.features.website.rules import WEBSITE, encode_site
+from dynamo.features.website.s3_operations import read_site
+from dynamo.kernel.coordinator.extension_points import SettingsReview
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.formats.encryption import ENCRYPTION
+from dynamo.kernel.model.formats.settings import label_of
+from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
+from dynamo.kernel.model.merged_settings import Value
+from dynamo.kernel.model.names import decode_text
+from dynamo.rest.bucket_properties import overlay_documents
+from dynamo.text.xml_tree import parse_xml_tree
+
+QUOTA = "max_bytes"
+
+_STORED_NAMES = {
+    "versioning": VERSIONING,
+    "object-lock": LOCK,
+    "encryption": ENCRYPTION,
+    "tagging": TAGS,
+    "cors": cors.CORS,
+    "lifecycle": LIFECYCLE,
+    "notification": NOTIFICATION,
+    "policy": POLICY,
+    "website": WEBSITE,
+    "replication": REPLICATION,
+}
+"""The settings by their names in S3. Each is validated against those before it."""
+
+_POSTPONED = (LIFECYCLE, NOTIFICATION, POLICY, WEBSITE, QUOTA)
+"""The settings that would delete, announce, publish or refuse the files of an incomplete bucket."""
+
+
+@attrs.define(eq=False, repr=False)
+class SettingsConverter:
+    """Converts the settings of one bucket, and collects what stays behind or changes."""
+
+    review: SettingsReview
+    bucket: str
+    is_minio: bool
+    webhook_names: Collection[str]
+    webhook_start: WebhookStart
+    losses: list[str] = attrs.field(factory=list)
+    warnings: list[str] = attrs.field(factory=list)
+
+    def choose_changes(
+        self,
+        settings: SourceSettings,
+        properties: BucketProperties,
+        copied: Mapping[str, str],
+        is_finish: bool,
+    ) -> tuple[dict[str, Value], dict[str, str]]:
+        """Return the settings to write now, and the new value of `MigrationState.copied`."""
+        self.losses = []
+        self.warnings = []
+        values = self._convert(settings, properties)
+        for name in choose_settings(properties, copied, values)[2]:
+            label = "quota" if name == QUOTA else label_of(name)
+            self.losses.append(
+                f"The setting {label!r} stays behind, because the bucket has its own here."
+            )
+        due_values = {n: value for n, value in values.items() if is_finish or n not in _POSTPONED}
+        return choose_settings(properties, copied, due_values)[:2]
+
+    def _convert(self, settings: SourceSettings, properties: BucketProperties) -> dict[str, Value]:
+        """Return the stored form of each readable setting, or None if the source gives none."""
+        values = dict[str, Value]()
+        if "quota" not in settings.unread:
+            values[QUOTA] = settings.quota_bytes or None
+        for s3_name, name in _STORED_NAMES.items():
+            if s3_name in settings.unread:
+                continue
+            values[name] = None
+            try:
+                if (document := settings.documents.get(s3_name)) and (
+                    text := self._convert_document(name, document)
+                ):
+                    self.review.check(self.bucket, properties, {name: text})
+                    properties = overlay_documents(properties, {name: text})
+                    values[name] = text
+            except (CallersFault, UnsupportedFeature) as error:
+                self.losses.append(f"The setting {s3_name!r} stays behind. {error}")
+        return values
+
+    def _convert_document(self, name: str, document: bytes) -> str:
+        ids = (f"rule-{number}" for number in count(1))
+        if name == VERSIONING:
+            return self._convert_versioning(document)
+        if name == LOCK:
+            return read_lock_config(parse_xml(document, "ObjectLockConfiguration"))
+        if name == ENCRYPTION:
+            return self._convert_encryption(document)
+        if name == TAGS:
+            tag_set = parse_xml(document, "Tagging").find("TagSet")
+            return "" if tag_set is None else read_tags(tag_set, BUCKET_TAGS_MAX)
+        if name == cors.CORS:
+            return cors.encode_rules(read_cors_rules(parse_xml(document, "CORSConfiguration")))
+        if name == LIFECYCLE:
+            root = parse_xml(document, "LifecycleConfiguration")
+            return encode_rules(aws_format.read_rules(root, lambda: next(ids)))
+        if name == NOTIFICATION:
+            root = parse_xml(document, "NotificationConfiguration")
+            rules = read_event_rules(root, lambda: next(ids))
+            require_webhooks(rules, self.webhook_names)
+            return Notification().with_rules(rules, self.webhook_start).encode()
+        if name == POLICY:
+            return self._convert_policy(decode_text(document))
+        if name == WEBSITE:
+            return encode_site(read_site(parse_xml(document, "WebsiteConfiguration")))
+        raise UnsupportedFeature("Set up a mirror with `dynamo mirror add` after the finish.")
+
+    def _convert_versioning(self, document: bytes) -> str:
+        try:
+            root = parse_xml_tree(document)
+        except ValueError as error:
+            raise malformed_xml(f"It {error}.") from None
+        if root.find("ExcludedPrefixes") is not None or root.findtext("ExcludeFolders") == "true":
+            self.losses.append("Exclusions from versioning stay behind. All files get versions.")
+        status = root.findtext("Status", "")
+        return status if status in ("Enabled", "Suspended") else ""
+
+    def _convert_encryption(self, document: bytes) -> str:
+        root = parse_xml(document, "ServerSideEncryptionConfiguration")
+        algorithm = root.findtext("Rule/ApplyServerSideEncryptionByDefault/SSEAlgorithm", "")
+        if algorithm.startswith("aws:"):
+            self.warnings.append("The default encryption becomes SSE-S3 in place of SSE-KMS.")
+        return algorithm and "AES256"
+
+    def _convert_policy(self, text: str) -> str:
+        converted_text = convert_minio_policy(text) if self.is_minio else text
+        if converted_text != text:
+            self.warnings.append(
+                "The policy is rewritten, so that it applies only to anonymous clients, as in "
+                "MinIO. A Deny would otherwise apply to access keys too."
+            )
+        return converted_text
