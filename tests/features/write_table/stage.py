@@ -20,8 +20,8 @@ SLOPPY_KINDS = ("siblings", "sloppy versioned")
 class KeyedSite(Site):
     """The key `root` writes the files of the table, and the key `app` is the second actor."""
 
-    def __init__(self, first=None, size=1, **settings):
-        super().__init__(first, 2 if first else 1, size, **WITH_KEYS, **settings)
+    def __init__(self, first=None, size=1, number=2, **settings):
+        super().__init__(first, number if first else 1, size, **WITH_KEYS, **settings)
         self.numbers = count()
         for key in ("root", "app"):
             self.make_key(key, id=key, secret=SECRET)
@@ -90,7 +90,10 @@ class Rows:
 
     def write(self):
         """Send the last request of each row, and return the responses."""
-        return [require_success(send()) for send in self._last_requests]
+        return list(map(require_success, self.try_writes()))
+
+    def try_writes(self):
+        return [send() for send in self._last_requests]
 
     def list_keys(self):
         return {file.key for file in self.files}

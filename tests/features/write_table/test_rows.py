@@ -14,6 +14,10 @@ READS_AND_DELETES = {"GET", "HEAD", "OPTIONS", "DELETE"}
 WITHOUT_ROW = {
     # These belong to a column.
     *("POST /v1/backup/files", "POST /v1/backup/uploads", "POST /v1/backup/segments"),
+    *(
+        f"POST /v1/migrations/{name}"
+        for name in ("files", "changes", "uploads", "segments", "abort")
+    ),
     "POST /box?dynamo-mirror",
     "PUT /v1/buckets/box/code",
     # These are earlier steps of a row.

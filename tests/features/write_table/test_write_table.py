@@ -12,8 +12,10 @@ import pytest
 
 from dynamo.errors import NotReady
 from dynamo.features.backup.rules import cipher
+from dynamo.features.migration.rules.state import MigrationState, SourceIdentity
 from dynamo.features.mirrors import replicator
 from dynamo.features.s3.multipart import stored_parts
+from dynamo.kernel.model.formats.migration import MIGRATION_RUN, MIGRATION_STATE
 from dynamo.kernel.wire.peer_messages import Merge
 from tests.features.backup.conftest import Operator
 from tests.features.file_operations.store import KINDS, Rest, decode
@@ -57,6 +59,20 @@ def test_a_backup_carries_the_file_and_an_older_one_does_not_replace_it(backup_f
 
     operator.run(f"restore {backup_folder} {rows.bucket.name} --yes --as-of {snapshot}", status=1)
     assert rows.find_wrong_files(site) == set()
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_an_unfinished_migration_refuses_the_write(kind):
+    site = KeyedSite()
+    rows = Rows(site, kind)
+    before = [rows.bucket.get(file.key).headers.get("etag") for file in rows.files]
+    coordinator = site.cluster.up[0].coordinator
+    state = MigrationState(SourceIdentity("http://minio.test"), 0)
+    mark = {MIGRATION_RUN: "0" * 16, MIGRATION_STATE: state.encode()}
+    site.cluster.run(coordinator.change_documents(rows.bucket.name, lambda _: mark))
+    answers = zip(rows.files, rows.try_writes(), strict=True)
+    assert {file.key for file, answer in answers if b"migration" not in answer.body} == set()
+    assert [rows.bucket.get(file.key).headers.get("etag") for file in rows.files] == before
 
 
 def list_differences(site, mirror):
