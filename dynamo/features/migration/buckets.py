@@ -237,6 +237,5 @@ def _describe_bucket(
         return TargetBucket(name, "migrating", state.source)
     if finished is None:
         return TargetBucket(name, "local")
-    is_replaced = bucket is not None and bucket.created_ms != finished.created_ms
-    source = None if is_replaced else finished.source
-    return TargetBucket(name, "finished", source, exists=bucket is not None)
+    is_recreated = bucket is not None and bucket.created_ms != finished.created_ms
+    return TargetBucket(name, "finished", finished.source, bucket is not None, is_recreated)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dynamo.features.access.keys import AccessKeyManager
 from dynamo.features.access.rules.entries import key_entry_name
-from dynamo.features.migration.rules.protocol import KeyComparison, KeyToCompare
+from dynamo.features.migration.rules.protocol import KeyComparison, KeyToCompare, digest_secret
 from dynamo.text.keys import is_key_id
 
 
@@ -15,7 +15,8 @@ async def compare_key(keys: AccessKeyManager, source_key: KeyToCompare) -> KeyCo
     if not entry.exists or (key := keys.table.keys.get(source_key.id)) is None:
         return KeyComparison("revoked" if entry.generation else "missing")
     differences = []
-    if keys.unseal(source_key.id, key.secret) != source_key.secret:
+    secret = keys.unseal(source_key.id, key.secret) or ""
+    if digest_secret(secret, source_key.salt) != source_key.secret_digest:
         differences.append("secret")
     if source_key.policies is not None:
         policies = key.policy and (dict(key.policy.documents), key.policy.session)

@@ -165,6 +165,8 @@ def test_no_migration_changes_a_finished_bucket_even_after_its_deletion(plain):
         assert "is finished" in plain.run(status=1)
         plain.run("--finish")
         assert site.call("GET /box/a").status == 404
+    plain.minio.deployment_id = "second"
+    assert "from another store" in plain.run("--finish", status=1)
 
 
 @pytest.mark.parametrize("words", ["--finish", "--abandon", ""])

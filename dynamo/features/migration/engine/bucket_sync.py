@@ -73,6 +73,7 @@ class BucketSync:
     """The steps of the last plan by kind, and the bytes to copy."""
 
     _files: SourceFiles = attrs.field(init=False)
+    _has_searched: bool = attrs.field(default=False, init=False)
 
     def begin(self, *, is_dry_run: bool, takes_over: bool = False) -> None:
         """Become the bucket's only writer, and copy the settings that are not postponed."""
@@ -118,6 +119,7 @@ class BucketSync:
             try:
                 for key, reason in search.run(is_listing_empty=is_empty):
                     self.report.add_loss(reason, key)
+                self._has_searched = True
             except SourceError as error:
                 advice = "" if context.store.is_root else " Use MinIO's root key."
                 self.report.add_loss(
@@ -146,6 +148,7 @@ class BucketSync:
                     avoids_null=not is_minio and self._files.has_locks,
                 )
             except ForeignFile as error:
+                self.planned["refused"] += 1
                 self.report.add_loss(str(error), key)
                 continue
             for step in steps:
@@ -154,6 +157,7 @@ class BucketSync:
     def _add_step(self, step: Step) -> None:
         if isinstance(step, Copy):
             if reason := self._explain_refusal(step.entry):
+                self.planned["refused"] += 1
                 self.report.add_loss(describe_loss(step.entry, reason), step.entry.key)
                 return
             self.planned.update(bytes=step.entry.size, superseding=step.supersedes)
@@ -223,7 +227,8 @@ class BucketSync:
             message = f"Nothing was removed, because it is unknown whether {step.key!r} is gone."
             raise Failure(f"{message} {error}") from None
         self.context.inventory.drop_step(number)
-        if is_listed:
+        is_new = self._has_searched and not self.context.inventory.has_key(self.name, step.key)
+        if is_listed or is_new:
             self.report.count(changed_meanwhile=1)
         else:
             self.report.add_loss(
@@ -235,7 +240,7 @@ class BucketSync:
         """List both sides again. It is a loss if the source has changed, or a copy is missing."""
         inventory = self.context.inventory
         digest = inventory.digest_entries(self.name)
-        had_losses = bool(self.report.counts["losses"])
+        failed_count = self.report.counts["file_losses"] - self.planned["refused"]
         self.list_source()
         self.plan(is_check=True)
         steps = (
@@ -247,7 +252,9 @@ class BucketSync:
             self.report.add_loss(
                 f"The source has changed during the finish.{examples} Stop all its writers."
             )
-        elif names and not had_losses:
+        elif sum(self.planned[kind] for kind in ("copy", "review", "removal")) > max(
+            failed_count, 0
+        ):
             self.report.add_loss(f"The copy is incomplete.{examples}")
         if not _has_same_settings(self.context.store.read_settings(self.name), self.settings):
             self.report.add_loss("The source's settings have changed during the finish.")

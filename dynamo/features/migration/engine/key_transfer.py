@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Collection, Iterator
 from typing import Literal
 
@@ -18,7 +19,7 @@ from dynamo.features.migration.engine.report import Report
 from dynamo.features.migration.engine.store import SourceStore
 from dynamo.features.migration.engine.target import TargetClient
 from dynamo.features.migration.rules.policies import list_reached_buckets
-from dynamo.features.migration.rules.protocol import KeyComparison, KeyToCompare
+from dynamo.features.migration.rules.protocol import KeyComparison, KeyToCompare, digest_secret
 from dynamo.text.phrases import format_names, iso_to_epoch_seconds
 
 Consent = Literal["", "root", "wide"]
@@ -66,7 +67,7 @@ class KeyTransfer:
             for bucket in self.target.list_buckets().values()
             if bucket.exists
             and bucket.name not in migrated_names
-            and not (bucket.source and bucket.source.is_same_store(store.identity))
+            and (bucket.is_recreated or not bucket.has_source(store.identity))
         ]
         return [self._plan_key(key, is_root, other_names) for key, is_root in self._list_keys()]
 
@@ -85,9 +86,11 @@ class KeyTransfer:
 
     def _plan_key(self, key: ExportedKey, is_root: bool, other_names: list[str]) -> PlannedKey:
         expires_s = iso_to_epoch_seconds(key.expires)
+        salt = secrets.token_bytes(16)
         request = KeyToCompare(
             key.id,
-            key.secret or "",
+            salt,
+            digest_secret(key.secret or "", salt),
             None if is_root else key.policies,
             key.session_policy,
             bool(key.disabled),

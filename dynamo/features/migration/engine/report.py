@@ -100,7 +100,8 @@ class Report:
 
     def add_loss(self, message: str, key: str = "") -> None:
         """Name something that stays behind, and that a finish must therefore be told to accept."""
-        self.count(losses=self._add(self.losses, "", message, key))
+        if self._add(self.losses, "", message, key):
+            self.count(losses=1, file_losses=bool(key))
 
     def warn(self, message: str) -> None:
         self._add(self.warnings, "Warning: ", message, "")

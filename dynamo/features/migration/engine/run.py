@@ -68,6 +68,10 @@ class MigrationRun:
         self.reports.append(report)
         if target is not None and target.status == "finished":
             report.status = "finished earlier"
+            if not target.has_source(self.context.store.identity):
+                report.fail(
+                    "It was migrated from another store, and no migration changes it again."
+                )
         elif name not in self._source_buckets:
             report.fail(
                 "The source no longer shows this bucket, so nothing was changed. Check the URL "

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from dynamo.client.failure import Failure
 from dynamo.features.backup.rules.protocol import RecordOutcome, choose_segment_bytes
-from dynamo.features.migration.engine.files import SourceFiles
+from dynamo.features.migration.engine.files import SourceFiles, VersionChanged
 from dynamo.features.migration.engine.report import Progress, Report
 from dynamo.features.migration.engine.source import SourceError
 from dynamo.features.migration.engine.target import TargetClient, with_crc
@@ -278,8 +278,13 @@ class VersionTransfer:
         else:
             with suppress(SourceError):
                 listed = self.files.find_listed(entry.key, entry.version_id)
-                is_gone = listed is None and not self.files.exists(entry.key, entry.version_id)
-                if is_gone or (listed is not None and listed.date_ms != entry.date_ms):
+                if listed is not None:
+                    has_changed = (listed.date_ms, listed.etag) != (entry.date_ms, entry.etag)
+                else:  # MinIO may have it without listing it.
+                    has_changed = isinstance(error, VersionChanged) or not self.files.exists(
+                        entry.key, entry.version_id
+                    )
+                if has_changed:
                     self.report.count(changed_meanwhile=1)
                     return
         self._add_loss(entry, str(error))

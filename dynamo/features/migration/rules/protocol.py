@@ -6,6 +6,7 @@ follows the struct, each piece with its CRC-32.
 
 from __future__ import annotations
 
+import hmac
 from typing import Annotated, Literal
 
 import msgspec
@@ -44,9 +45,12 @@ class TargetBucket(msgspec.Struct, frozen=True):
     name: str
     status: Literal["local", "migrating", "finished"]
     source: SourceIdentity | None = None
-    """None for a local bucket, also for one that has taken the name of a finished one."""
-
     exists: bool = True
+    is_recreated: bool = False
+    """True if another bucket has taken the name of a finished one."""
+
+    def has_source(self, source: SourceIdentity) -> bool:
+        return self.source is not None and self.source.is_same_store(source)
 
 
 class SourceSettings(msgspec.Struct, frozen=True):
@@ -169,7 +173,10 @@ class KeyToCompare(msgspec.Struct, frozen=True):
     """An access key of the source. The response is a `KeyComparison`."""
 
     id: str
-    secret: str
+    salt: bytes
+    secret_digest: bytes
+    """From `digest_secret`. A secret reaches the cluster only if its key is added."""
+
     policies: dict[str, str] | None
     """None for the root key, whose permissions here are not compared."""
 
@@ -181,3 +188,7 @@ class KeyToCompare(msgspec.Struct, frozen=True):
 class KeyComparison(msgspec.Struct, frozen=True):
     status: Literal["missing", "revoked", "exists"]
     differences: list[str] = []
+
+
+def digest_secret(secret: str, salt: bytes) -> bytes:
+    return hmac.digest(salt, secret.encode(), "sha256")
