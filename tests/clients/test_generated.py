@@ -166,6 +166,7 @@ def test_every_operation_succeeds(tmp_path_factory: pytest.TempPathFactory) -> N
     site = scripted_operations.make_site(tmp_path_factory.mktemp("data"))
     administrator = GeneratedClient(site)
     scripted_operations.back_up_and_restore(administrator.send)
+    scripted_operations.migrate(administrator.send)
     scripted_operations.sign_in(administrator.send, site)
     scripted_operations.administer(administrator.send, site, tmp_path_factory.mktemp("disk"))
 

@@ -258,6 +258,7 @@ def check_scripted(schema: Any, data_dir: Path, disk: Path) -> None:
         return answer.content
 
     scripted_operations.back_up_and_restore(send)
+    scripted_operations.migrate(send)
     scripted_operations.export_set_aside(send, site)
     scripted_operations.settle_merge_conflict(send, site)
     scripted_operations.lock_file(send, site)

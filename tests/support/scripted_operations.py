@@ -14,6 +14,9 @@ import msgspec
 
 from dynamo.features.backup.rules import protocol
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
+from dynamo.features.migration.engine.target import with_crc
+from dynamo.features.migration.rules import protocol as migration
+from dynamo.features.migration.rules.state import SourceIdentity
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.merge_conflicts import NO_FACTS, combine_buckets
@@ -77,6 +80,26 @@ def back_up_and_restore(send: Send) -> None:
     segment = protocol.SegmentToStore(*target, "file", upload.id, 1)
     post("segments", segment, content=bytes(protocol.SEGMENT_BYTES))
     post("finish", protocol.BucketToFinish(*target, {}))
+
+
+def migrate(send: Send) -> None:
+    def post(route: str, request: msgspec.Struct, content: bytes = b"") -> bytes:
+        return send("POST", f"/v1/migrations/{route}", protocol.frame(request) + content)
+
+    settings = migration.SourceSettings()
+    source = SourceIdentity("http://minio.test")
+    for name in ("abandoned", "migrated"):
+        post("begin", migration.RunToBegin(name, "0" * 16, source, 1, settings))
+    run = "migrated", "0" * 16
+    post("files", migration.VersionsToStore(*run, []))
+    post("changes", migration.VersionsToChange(*run, []))
+    upload_id = msgspec.msgpack.decode(post("uploads", migration.UploadToBegin(*run, "a", False)))
+    segment = migration.SegmentToStore(*run, "a", upload_id, 1, len(CONTENT))
+    post("segments", segment, b"".join(with_crc([CONTENT])))
+    post("abort", migration.UploadToRemove(*run, "a", upload_id))
+    post("keys", migration.KeyToCompare("unknown", b"", b"", None))
+    post("finish", migration.RunToFinish(*run, settings, []))
+    post("abandon", migration.MigrationToAbandon("abandoned"))
 
 
 def export_set_aside(send: Send, site: Site) -> None:

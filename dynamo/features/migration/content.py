@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Sequence
 
 import attrs
+from awscrt.checksums import crc32c
 from msgspec.structs import replace
 
 from dynamo.errors import BadRequest
@@ -24,7 +24,7 @@ from dynamo.runtime.byte_source import ByteSource
 
 
 class CheckedSection(BodySection):
-    """Content with its CRC-32. The last bytes are returned only if that is right."""
+    """Content with its CRC-32C. The last bytes are returned only if that is right."""
 
     def __init__(self, body: ByteSource, length: int) -> None:
         super().__init__(body, length)
@@ -34,7 +34,7 @@ class CheckedSection(BodySection):
 
     async def read(self, size: int) -> bytes:
         data = await super().read(size)
-        self._crc = zlib.crc32(data, self._crc)
+        self._crc = crc32c(data, self._crc)
         self._unread_bytes -= len(data)
         trailer = b"" if self._unread_bytes else await self._trailer.read(CRC_BYTES)
         if trailer and int.from_bytes(trailer) != self._crc:

@@ -14,6 +14,8 @@ from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.phrases import format_names
 from dynamo.text.problem_reports import MIGRATION_UNFINISHED
 
+NAMED_MAX = 20
+
 
 @attrs.frozen
 class MigrationProblems:
@@ -27,6 +29,8 @@ class MigrationProblems:
             if state := state_of(bucket.properties):
                 names_by_url[state.source.url].append(bucket.name)
         for url, names in sorted(names_by_url.items()):
+            # Without names, a finish would also copy the buckets that were left out.
+            arguments = shlex.join([url, *sorted(names)] if len(names) <= NAMED_MAX else [url])
             yield Problem(
                 MIGRATION_UNFINISHED,
                 "note",
@@ -37,11 +41,11 @@ class MigrationProblems:
                 (
                     Remedy(
                         "Stop the writers of the source, and finish it.",
-                        f"dynamo migrate {shlex.quote(url)} --finish",
+                        f"dynamo migrate {arguments} --finish",
                     ),
                     Remedy(
                         "Or keep the files that were copied so far, and allow writes.",
-                        f"dynamo migrate {shlex.quote(url)} --abandon",
+                        f"dynamo migrate {arguments} --abandon",
                     ),
                 ),
             )

@@ -80,7 +80,8 @@ class BucketSync:
         context = self.context
         store = context.store
         self.settings = store.read_settings(self.name)
-        self._files = SourceFiles(store, self.name, "object-lock" in self.settings.documents)
+        may_have_locks = "object-lock" in (*self.settings.documents, *self.settings.unread)
+        self._files = SourceFiles(store, self.name, may_have_locks)
         request = protocol.RunToBegin(
             self.name,
             context.run_id,
@@ -145,7 +146,7 @@ class BucketSync:
                     copies,
                     now_ms=self.begun.now_ms,
                     reviews_unknown=not is_check and (is_minio or context.is_finish),
-                    avoids_null=not is_minio and self._files.has_locks,
+                    avoids_null=not is_minio and "object-lock" in self.settings.documents,
                 )
             except ForeignFile as error:
                 self.planned["refused"] += 1

@@ -39,7 +39,7 @@ class VersionChanged(SourceError):
 class SourceFiles:
     store: SourceStore
     bucket: str
-    has_locks: bool
+    may_have_locks: bool
 
     def list_pages(self, prefix: str = "") -> Iterator[list[SourceEntry]]:
         """Yield all versions from MinIO, and the current files from other stores."""
@@ -130,18 +130,20 @@ class SourceFiles:
             sizes.append(int(length))
         return sizes if sum(sizes) == entry.size else []
 
-    def read_attributes(self, entry: SourceEntry, headers: Headers) -> Attributes:
+    def read_attributes(
+        self, entry: SourceEntry, headers: Headers, *, had_tags: bool = False
+    ) -> Attributes:
         """Return the tags and locks of a version that has these headers.
 
         Listings and headers omit what the key may not read. So an omission is confirmed by a
         request, which fails for such a key.
         """
         tags = decode_tags(entry.attributes.tags) if entry.attributes else {}
-        if int(headers.get("x-amz-tagging-count") or 0) != len(tags):
+        if int(headers.get("x-amz-tagging-count") or 0) != len(tags) or (had_tags and not tags):
             elements = self._read_document(entry, "tagging").iterfind("TagSet/Tag")
             tags = {tag.findtext("Key", ""): tag.findtext("Value", "") for tag in elements}
         locks = dict(headers)
-        if self.has_locks and not self.store.is_root:
+        if self.may_have_locks and not self.store.is_root:
             if _LOCK_PREFIX + "mode" not in locks:
                 root = self._read_document(entry, "retention")
                 locks[_LOCK_PREFIX + "mode"] = root.findtext("Mode", "")

@@ -111,13 +111,15 @@ class SourceResponse:
                 yield piece
 
     def read_all(self, limit_bytes: int = DOCUMENT_BYTES_MAX) -> bytes:
-        body = bytearray()
+        pieces = []
+        size = 0
         for piece in self.pieces():
-            body += piece
-            if len(body) > limit_bytes:
+            pieces.append(piece)
+            size += len(piece)
+            if size > limit_bytes:
                 self.close()
                 raise SourceError(f"The source sent more than {limit_bytes} bytes.")
-        return bytes(body)
+        return b"".join(pieces)
 
     def close(self) -> None:
         self._response.close()

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Iterable, Iterator
 
 import msgspec
+from awscrt.checksums import crc32c
 
 from dynamo.cli_support.session import Session
 from dynamo.client.failure import EXIT_DENIED, Failure
@@ -41,9 +41,9 @@ def ends_run(failure: Failure) -> bool:
 
 
 def with_crc(pieces: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield content, followed by its CRC-32."""
+    """Yield content, followed by its CRC-32C."""
     crc = 0
     for piece in filter(None, pieces):
-        crc = zlib.crc32(piece, crc)
+        crc = crc32c(piece, crc)
         yield piece
     yield crc.to_bytes(CRC_BYTES)

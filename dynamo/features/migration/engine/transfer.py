@@ -33,7 +33,7 @@ from dynamo.features.migration.rules.protocol import (
     OfRun,
 )
 from dynamo.features.migration.rules.verification import ContentMismatch, ContentVerifier, Verdict
-from dynamo.kernel.model.formats.metadata import visible_meta
+from dynamo.kernel.model.formats.metadata import TAGS_ATTRIBUTE, visible_meta
 from dynamo.kernel.model.formats.migration import ORIGIN_META
 from dynamo.kernel.model.formats.parts import Part
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL
@@ -106,7 +106,9 @@ class VersionTransfer:
         headers = self.files.describe(copy.entry)
         if (headers.get("content-type", ""), visible_meta(read_meta(headers))) != review.headers:
             return copy
-        attributes = self.files.read_attributes(copy.entry, headers)
+        attributes = self.files.read_attributes(
+            copy.entry, headers, had_tags=bool(review.notes.get(TAGS_ATTRIBUTE))
+        )
         texts = encode_attributes(attributes)
         if all(review.notes.get(name, "") == text for name, text in texts.items()):
             return None
@@ -228,10 +230,13 @@ class VersionTransfer:
     def _send_versions(self, downloads: list[_Download]) -> list[RecordOutcome]:
         versions = [download.version for download in downloads]
         request = protocol.VersionsToStore(self.run.bucket, self.run.run_id, versions)
-        body = b"".join(piece for download in downloads for piece in with_crc([download.content]))
+        pieces = [piece for download in downloads for piece in with_crc([download.content])]
+        body = pieces if len(downloads) == 1 else [b"".join(pieces)]
         is_long = versions[0].size >= LONG_JOIN_BYTES
         client = self.target.joins if is_long else self.target.migrations
-        return list(client.send("files", request, list[RecordOutcome], lambda: [body], len(body)))
+        return list(
+            client.send("files", request, list[RecordOutcome], lambda: body, sum(map(len, body)))
+        )
 
     def _send_repeatedly(
         self, items: list[T], send: Callable[[list[T]], list[RecordOutcome]]

@@ -35,7 +35,7 @@ _EPOCH = datetime.fromtimestamp(0, UTC)
 _ETAG = re.compile(r"[\w-]{1,80}", re.ASCII)
 
 
-class SourceEntry(msgspec.Struct, frozen=True, array_like=True):
+class SourceEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """A version or a delete marker in the source."""
 
     key: str

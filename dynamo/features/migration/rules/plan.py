@@ -27,7 +27,7 @@ POSITION_STEP = 256
 """The distance between the timestamps of versions with one date. It leaves room for latecomers."""
 
 
-class Copy(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class Copy(msgspec.Struct, frozen=True, omit_defaults=True, tag=True):
     """Copy a version. `stamp` is its position in the file's history."""
 
     entry: SourceEntry
@@ -37,7 +37,7 @@ class Copy(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """True if an outdated copy remains under another id. The next plan removes that."""
 
 
-class Review(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class Review(msgspec.Struct, frozen=True, omit_defaults=True, tag=True):
     """Read the headers and attributes of a version, and update its copy if they have changed."""
 
     copy: Copy
@@ -49,7 +49,7 @@ class Review(msgspec.Struct, frozen=True, array_like=True, tag=True):
     notes: dict[str, str]
 
 
-class Removal(msgspec.Struct, frozen=True, array_like=True, tag=True):
+class Removal(msgspec.Struct, frozen=True, omit_defaults=True, tag=True):
     """Remove a copy. Unless it is superseded, the source must confirm that `origin` is gone."""
 
     key: str

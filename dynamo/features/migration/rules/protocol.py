@@ -1,7 +1,7 @@
 """The MessagePack requests and responses between `dynamo migrate` and a node.
 
 They are framed like those of a backup (`dynamo.features.backup.rules.protocol`). Any content
-follows the struct, each piece with its CRC-32.
+follows the struct, each piece with its CRC-32C.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _UploadId = Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{44}$")]
 _Parts = Annotated[tuple[Part, ...], msgspec.Meta(max_length=PARTS_MAX)]
 
 
-class Attributes(msgspec.Struct, frozen=True, array_like=True):
+class Attributes(msgspec.Struct, frozen=True, omit_defaults=True):
     """What can change about a version, in the stored formats."""
 
     tags: str = ""
