@@ -156,18 +156,21 @@ def _migrate(session: Session, run: MigrationRun, choices: _Choices) -> None:
         run.store_report.warn(summary.OTHER_STORE)
     if not choices.dry_run and (question := summary.make_question(run)):
         confirm(question, choices.yes)
+    transfer = KeyTransfer(context.store, context.target, run.store_report)
+    keys = transfer.plan({*run.new_names, *run.taken_names} & {sync.name for sync in run.syncs})
+    is_finishing = choices.finish and not choices.dry_run
+    # No question may come between the last check of the source and the finish.
+    consents = _ask_for_consents(keys, choices) if is_finishing else []
     with context.progress.showing():
         run.synchronize()
-        if choices.finish and not choices.dry_run:
+        if is_finishing:
             run.check_unchanged()
-    transfer = KeyTransfer(context.store, context.target, run.store_report)
-    keys = transfer.plan([sync.name for sync in run.syncs])
     has_failed = any(report.error for report in run.reports)
     can_finish = choices.accept_loss or not (has_failed or run.count_losses())
     has_buckets = not has_failed or any(not report.error for report in run.reports)
-    if choices.finish and can_finish and has_buckets and not choices.dry_run:
+    if is_finishing and can_finish and has_buckets:
         # The keys come first, so that a finish that is interrupted is still unfinished.
-        transfer.add(keys, _ask_for_consents(keys, choices))
+        transfer.add(keys, consents)
         run.finish()
     if session.as_json:
         click.echo(json.dumps(summary.to_json(run, keys)))

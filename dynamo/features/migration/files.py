@@ -47,6 +47,7 @@ from dynamo.kernel.model.documents import Document, join_documents, make_documen
 from dynamo.kernel.model.formats.merge_attributes import min_attribute_stamp
 from dynamo.kernel.model.formats.migration import ORIGIN_META
 from dynamo.kernel.model.formats.parts import PARTS_META, encode_parts
+from dynamo.kernel.model.formats.upload_names import UPLOAD_META
 from dynamo.kernel.model.formats.versions import (
     DELETE_MARKER,
     NULL,
@@ -132,6 +133,17 @@ class CopyWriter:
         if new.version_id != NULL and not has_versions(self.bucket.properties):
             raise OperationRefused("unversioned", "It has a version id, but its bucket has none.")
         uploads = self.uploads_of(new.key)
+        if not (new.upload_id and await self._is_joined(new)):
+            await self._commit(uploads, new, content)
+        if new.upload_id:
+            await uploads.remove(new.upload_id)
+
+    async def _is_joined(self, new: NewVersion) -> bool:
+        """Return True if an earlier attempt has stored the version from its upload."""
+        record = (await self._read_copy(new.key, new.version_id)).record
+        return any(v.meta.get(UPLOAD_META) == new.upload_id for v in record.siblings())
+
+    async def _commit(self, uploads: SegmentUploads, new: NewVersion, content: ByteSource) -> None:
         name = record_key(new.key, new.version_id).encode()
         with VersionImport(self.coordinator, self.bucket, name, self.options) as target:
             draft = await self._receive(target, uploads, new, content)
@@ -146,8 +158,6 @@ class CopyWriter:
             # Under last-write-wins, the copy must be newer than what it replaces.
             stamp = max([new.stamp, *(max(v.stamp, v.place[0]) + 1 for v in existing.versions)])
             await target.commit(_describe(draft, new, stamp), existing.context)
-        if new.upload_id:
-            await uploads.remove(new.upload_id)
 
     async def _receive(
         self, target: VersionImport, uploads: SegmentUploads, new: NewVersion, content: ByteSource
@@ -164,7 +174,7 @@ class CopyWriter:
                 )
             upload = replace(cipher.make_upload(content, new.parts), in_chunks=bool(new.parts))
             pieces = [await target.receive(upload)]
-        meta = dict(cipher.meta)
+        meta = cipher.meta | ({UPLOAD_META: new.upload_id} if new.upload_id else {})
         part_list = b""
         if new.parts:
             part_list, meta[PARTS_META] = encode_parts(cipher.add_nonces(new.parts))

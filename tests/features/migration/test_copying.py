@@ -131,6 +131,19 @@ def test_an_interrupted_file_starts_again_and_leaves_no_segments(plain, small_se
     assert plain.site.call("GET /box?uploads").texts("Upload") == []
 
 
+def test_a_large_file_is_stored_although_the_response_to_its_join_is_lost(plain, small_segments):
+    plain.minio.put("box/a", bytes(250_000))
+    send = plain.operator.send
+
+    def send_twice(method, path, body, headers):
+        send(method, path, body, headers)
+        return send(method, path, body, headers)
+
+    plain.operator.send = send_twice
+    assert plain.counts("--finish") == {"copied": 1}
+    plain.assert_equal()
+
+
 def test_kms_files_are_counted_and_customer_keys_are_named(plain):
     plain.minio.put("box/kms", b"1", **{SSE: "aws:kms"})
     plain.minio.put("box/own", b"1", **{f"{SSE}-customer-algorithm": "AES256"})

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+import msgspec
 import pytest
 
 from dynamo.features.backup.rules import cipher
@@ -12,11 +13,13 @@ from dynamo.features.migration.rules.protocol import ChangedVersion, VersionsToC
 from dynamo.kernel.model.formats.migration import MIGRATION_RUN
 from tests.features.backup.conftest import Operator
 from tests.features.file_operations.store import Rest, decode, problem
+from tests.features.migration.fake_minio import VERSIONING
 from tests.features.migration.stage import URL, Migration
 from tests.features.write_table.stage import KeyedSite
-from tests.support.keyed_store import APP, NOBODY, SECRET, xml
-from tests.support.s3 import ADMIN
-from tests.support.sites import settle
+from tests.support.cluster import API_PORT
+from tests.support.keyed_store import APP, NOBODY, SECRET, request, xml
+from tests.support.s3 import ADMIN, WITH_KEYS
+from tests.support.sites import Site, settle
 
 EXPIRY = (
     b"<LifecycleConfiguration><Rule><ID>r</ID><Status>Enabled</Status><Filter><Prefix>old</Prefix>"
@@ -140,6 +143,19 @@ def test_the_bucket_s_own_lifecycle_rules_wait_for_the_finish():
     migration.run("--finish")
     migration.site.cluster.pass_time(60)
     assert migration.list_versions() == []
+
+
+def test_lifecycle_rules_count_from_the_source_s_dates():
+    migration = Migration(KeyedSite(lifecycle={"day_seconds": 10}))
+    rule = xml("NoncurrentVersionExpiration/NoncurrentDays", "900")
+    lifecycle = EXPIRY.replace(b"<Expiration><Days>1</Days></Expiration>", rule)
+    migration.minio.add_bucket("box", versioning=VERSIONING, lifecycle=lifecycle)
+    for body in (b"1", b"2"):
+        migration.minio.put("box/old", body)
+    migration.minio.put("box/old", b"3", date_ms=migration.site.cluster.wall_ms())
+    migration.run("--finish")
+    migration.site.cluster.pass_time(60)
+    assert [body for *_, body in migration.list_versions()] == [b"3", b"2"]
 
 
 def test_an_incoming_mirror_waits_for_the_finish(plain):
@@ -348,6 +364,7 @@ def test_minio_s_version_ids_have_the_same_permissions_and_locks(locked):
     locked.run("--finish")
     answer = site.call(f"GET /box/a?versionId={first.id}")
     assert answer.body == b"1"
+    assert Rest(site, "box").get("a", first.id).status in (400, 404)
     site.call("PUT /box/copy", x_amz_copy_source=f"box/a?versionId={first.id}")
     assert site.call("GET /box/copy").body == b"1"
     assert site.call(f"GET /box/copy?versionId={first.id}").error == (404, "NoSuchVersion")
@@ -395,6 +412,20 @@ def test_backups_and_mirrors_carry_a_bucket_only_after_its_finish(locked, tmp_pa
     for copy in (restored, mirrored):
         copy.assert_equal()
         assert copy.site.call(f"GET /box/a?versionId={first.id}").body == b"12"
+
+
+def test_a_cluster_that_is_restored_whole_remembers_the_finish(plain, tmp_path, monkeypatch):
+    monkeypatch.setenv("DYNAMO_BACKUP_PASSPHRASE", "open sesame")
+    monkeypatch.setattr(cipher, "SCRYPT_COST", 4)
+    plain.minio.put("box/a", b"1")
+    plain.run("--finish")
+    plain.site.call("DELETE /v1/buckets/box")
+    plain.operator.run(f"make {tmp_path}/backup")
+    site = Site(plain.site, 2, **WITH_KEYS)
+    print(Operator(site).run(f"restore {tmp_path}/backup --yes").output)
+    listing = site.send(request(ADMIN, "GET /v1/migrations/buckets"), port=API_PORT)
+    (bucket,) = msgspec.msgpack.decode(listing.body)
+    assert (bucket["name"], bucket["status"]) == ("box", "finished")
 
 
 def test_a_restore_does_not_enter_a_migrating_bucket(plain, tmp_path, monkeypatch):

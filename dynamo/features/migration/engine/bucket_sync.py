@@ -116,7 +116,7 @@ class BucketSync:
                 f"Unfinished uploads stay behind, such as {format_names(set(keys))}."
             )
         if context.store.identity.is_minio:
-            search = HiddenKeySearch(self._files, context.inventory)
+            search = HiddenKeySearch(self._files, context.inventory, context.progress)
             try:
                 for key, reason in search.run(is_listing_empty=is_empty):
                     self.report.add_loss(reason, key)

@@ -10,6 +10,7 @@ import attrs
 
 from dynamo.features.migration.engine.files import SourceFiles
 from dynamo.features.migration.engine.inventory import Inventory
+from dynamo.features.migration.engine.report import Progress
 from dynamo.features.migration.engine.source import SourceError
 from dynamo.features.migration.engine.store import ADMIN_PATH
 from dynamo.features.migration.rules.entries import SourceEntry, normalize_etag
@@ -37,6 +38,7 @@ _ERROR_FILE = "GetRawData-err.txt"
 class HiddenKeySearch:
     files: SourceFiles
     inventory: Inventory
+    progress: Progress
 
     def run(self, *, is_listing_empty: bool) -> Iterator[tuple[str, str]]:
         """Add the unlisted versions to the inventory, which must have the listing.
@@ -44,6 +46,7 @@ class HiddenKeySearch:
         Yield each key that cannot be read, with the reason. Raises `SourceError`.
         """
         bucket = self.files.bucket
+        self.progress.begin(f"Searching {bucket} for unlisted keys")
         suffix = f"{_SYSTEM_FOLDER}/{_DRIVE_FILE}"
         drives = [n for n, _ in self._inspect(_SYSTEM_FOLDER, _DRIVE_FILE) if n.endswith(suffix)]
         folders = tuple(f"{name.removesuffix(suffix)}{bucket}/" for name in drives)
@@ -51,6 +54,7 @@ class HiddenKeySearch:
         for path, meta in self._inspect(bucket, _PATTERN):
             key = key_of(path, folders)
             has_found_any |= bool(key)
+            self.progress.advance(bool(key))
             if key and not self.inventory.has_key(bucket, key):
                 try:
                     self.inventory.add_hints(key, read_versions(meta))

@@ -49,7 +49,7 @@ class KeyTransfer:
     report: Report
 
     def plan(self, migrated_names: Collection[str]) -> list[PlannedKey]:
-        """Compare the keys of both stores. `migrated_names` are the buckets of this run."""
+        """Compare the keys of both stores. `migrated_names` are this run's new buckets."""
         store = self.store
         if store.export is None:
             if store.identity.is_minio:

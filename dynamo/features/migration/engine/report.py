@@ -67,7 +67,7 @@ class Progress:
     def _describe(self) -> str:
         versions, size = self._totals
         if not versions:
-            return f"{self._label}: {self._versions:,} versions"
+            return f"{self._label}: {self._versions:,}"
         return (
             f"{self._label}: {self._versions:,} of {versions:,} versions, "
             f"{format_size(self._bytes)} of {format_size(size)}"
