@@ -52,6 +52,7 @@ def stores(
         try:
             wait_for(cluster.start())
             variables = {"AWS_ACCESS_KEY_ID": old.key_id, "AWS_SECRET_ACCESS_KEY": old.secret}
+            variables["DYNAMO_ADMIN_TOKEN"] = ADMIN
             for name, value in (variables | cluster.client_variables()).items():
                 monkeypatch.setenv(name, value)
             yield old, new

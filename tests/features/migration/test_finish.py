@@ -7,16 +7,19 @@ import json
 import msgspec
 import pytest
 
+from dynamo.errors import BucketMigrating
 from dynamo.features.backup.rules import cipher
 from dynamo.features.backup.rules.protocol import frame
 from dynamo.features.migration.rules.protocol import ChangedVersion, VersionsToChange
-from dynamo.kernel.model.formats.migration import MIGRATION_RUN
+from dynamo.features.migration.rules.state import MigrationState, SourceIdentity
+from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
+from dynamo.kernel.model.formats.migration import MIGRATION_RUN, MIGRATION_STATE
 from tests.features.backup.conftest import Operator
 from tests.features.file_operations.store import Rest, decode, problem
 from tests.features.migration.fake_minio import VERSIONING
 from tests.features.migration.stage import URL, Migration
 from tests.features.write_table.stage import KeyedSite
-from tests.support.cluster import API_PORT
+from tests.support.cluster import API_PORT, Body
 from tests.support.keyed_store import APP, NOBODY, SECRET, request, xml
 from tests.support.s3 import ADMIN, WITH_KEYS
 from tests.support.sites import Site, settle
@@ -219,6 +222,25 @@ def test_a_write_that_began_before_the_finish_is_refused_at_its_commit(plain):
     assert problem(answer) == (409, "migration_run_ended")
     coordinator.replicas.read = read
     plain.assert_equal()
+
+
+@pytest.mark.parametrize("size", [1, 3])
+@pytest.mark.parametrize("condition", [None, lambda version: None])
+def test_an_upload_that_began_before_the_migration_is_refused_at_its_commit(size, condition):
+    site = KeyedSite(size=size)
+    site.call("PUT /box")
+    coordinator = site.cluster.up[0].coordinator
+    state = MigrationState(SourceIdentity(URL), 0)
+
+    async def begin_migration(content):
+        mark = {MIGRATION_RUN: "0" * 16, MIGRATION_STATE: state.encode()}
+        await coordinator.change_documents("box", lambda _: mark)
+
+    upload = Upload(body=Body(b"1"))
+    put = PutRequest("box", "a", upload, STRICT, before_write=begin_migration, condition=condition)
+    with pytest.raises(BucketMigrating):
+        site.cluster.run(coordinator.put(put))
+    assert site.call("GET /box/a").status == 404
 
 
 @pytest.mark.parametrize("change", ["file", "tag", "setting", "bucket"])

@@ -203,8 +203,8 @@ class SourceClient:
         except NetworkError as error:
             if error.is_untrusted:
                 raise Failure(
-                    f"The certificate of {self.url.origin} is not trusted, or has another name. Give its "
-                    "authority with --source-ca FILE.",
+                    f"The certificate of {self.url.origin} is not trusted, or has another name. "
+                    "Give its authority with --source-ca FILE.",
                     ends_all=True,
                 ) from None
             raise SourceError(
