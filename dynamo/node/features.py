@@ -282,18 +282,7 @@ class FeatureServices:
         yield MirrorsApi(self.mirrors).app
         yield RemotesApi(self.mirrors).app
         yield RestoreApi(coordinator, config.lifecycle.day_seconds).app
-        catalog = CatalogService(
-            coordinator,
-            self.encryption.sealing,
-            self.changes,
-            config.cluster.name,
-            self.access.requires_keys,
-            self._kernel.redundancy,
-        )
-        yield BackupApi(catalog).app
-        yield LastBackupApi(coordinator).app
-        migrations = BucketMigrations(coordinator, self.webhooks, self.changes)
-        yield MigrationApi(migrations, self.encryption, self.access.keys).app
+        yield from self._backup_routes()
         codes = ErasureCodingApi(
             coordinator,
             self.erasure_coding.plans,
@@ -321,6 +310,21 @@ class FeatureServices:
         yield from self.identity.routes()
         yield SecretApi(self.secret, config.cluster.name, config.cluster.tls.cert is not None).app
         yield ConsoleApi(host_of(view.name), config.cluster.name, view).app
+
+    def _backup_routes(self) -> Iterator[ApiRoutes]:
+        coordinator = self._kernel.coordinator
+        catalog = CatalogService(
+            coordinator,
+            self.encryption.sealing,
+            self.changes,
+            self._preparation.config.cluster.name,
+            self.access.requires_keys,
+            self._kernel.redundancy,
+        )
+        yield BackupApi(catalog).app
+        yield LastBackupApi(coordinator).app
+        migrations = BucketMigrations(coordinator, self.webhooks, self.changes)
+        yield MigrationApi(migrations, self.encryption, self.access.keys).app
 
     def _file_routes(self) -> Iterator[ApiRoutes]:
         coordinator = self._kernel.coordinator

@@ -119,16 +119,7 @@ def command(
             names = buckets if has_url or url is None else (url, *buckets)
             _abandon(session, target, _parse_url(url).origin if has_url else "", names, choices)
             return
-        source_url = _parse_url(url)
-        region = os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION")
-        client = SourceClient(
-            source_url,
-            _read_source_key(),
-            region or DEFAULT_REGION,
-            _read_ca(source_ca) if source_ca and source_url.scheme == "https" else "",
-            session.timing,
-            RateLimit(session.timing, limit or 0),
-        )
+        client = _connect(session, _parse_url(url), source_ca, limit or 0)
         store = SourceStore.identify(scope.enter_context(closing(client)))
         try:
             context = RunContext(
@@ -147,6 +138,15 @@ def command(
                 f"The listings cannot be sorted in a temporary file ({error}). Set TMPDIR to a "
                 "folder with free space."
             ) from None
+
+
+def _connect(
+    session: Session, url: TargetUrl, ca_path: str | None, bytes_per_s: float
+) -> SourceClient:
+    region = os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION") or DEFAULT_REGION
+    ca = _read_ca(ca_path) if ca_path and url.scheme == "https" else ""
+    limit = RateLimit(session.timing, bytes_per_s)
+    return SourceClient(url, _read_source_key(), region, ca, session.timing, limit)
 
 
 def _migrate(session: Session, run: MigrationRun, choices: _Choices) -> None:

@@ -236,8 +236,7 @@ class S3Api:
             check_expected_owner(call, call.known_bucket, "x-amz-expected-bucket-owner")
             if "versionId" in call.query:
                 await self._resolve_version_id(call)
-            is_change = call.key and ACTIONS[action].replaces
-            if is_change and call.access.is_guest_writer(call.bucket, call.key):
+            if call.key and _needs_file_owner(call, action):
                 await call.access.load_file_owner(call.bucket, call.key)
         return handler
 
@@ -253,6 +252,10 @@ class S3Api:
 
 def _resolve_action(call: S3Call, action: str) -> str:
     return VERSION_ACTIONS.get(action, action) if call.query.get("versionId") else action
+
+
+def _needs_file_owner(call: S3Call, action: str) -> bool:
+    return ACTIONS[action].replaces and call.access.is_guest_writer(call.bucket, call.key)
 
 
 def _resolve_operation_name(call: S3Call, name: str) -> str:

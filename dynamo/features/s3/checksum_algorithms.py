@@ -5,13 +5,16 @@ from __future__ import annotations
 import hashlib
 import zlib
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import attrs
 from awscrt import checksums as aws
 
-if TYPE_CHECKING:
-    from dynamo.rest.digests import Checksum
+
+class Hasher(Protocol):
+    def update(self, data: bytes, /) -> None: ...
+
+    def digest(self) -> bytes: ...
 
 
 @attrs.define(eq=False)
@@ -51,7 +54,7 @@ _XX_HASHES = {
 }
 
 
-def new_checksum(algorithm: str) -> Checksum:
+def new_checksum(algorithm: str) -> Hasher:
     if algorithm == "crc32":
         return _Crc(zlib.crc32, 4)
     if algorithm == "crc32c":
