@@ -106,7 +106,9 @@ def print_tables(run: MigrationRun, keys: list[PlannedKey]) -> None:
     if keys:
         click.echo()
         print_table(
-            ("KEY", "POLICIES", "STATUS"), [key.describe() for key in keys], wrapped="STATUS"
+            ("KEY", "POLICIES", "STATUS"),
+            [key.describe() for key in keys],
+            wrapped="POLICIES STATUS",
         )
 
 

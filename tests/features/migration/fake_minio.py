@@ -92,6 +92,9 @@ class FakeMinio:
         self.users = dict[str, dict]()
         """The policy of each user, whose secret is its name followed by `-secret`."""
 
+        self.accounts = dict[str, str]()
+        """The user of each service account."""
+
         self.page_size = 3
         self.requests = list[str]()
         self.alter: Callable[[str, Reply], Reply | None] = lambda line, reply: None
@@ -223,7 +226,11 @@ class FakeMinio:
         if name == "get-bucket-quota":
             return xml(json.dumps({"size": self.buckets[query["bucket"]].quota}))
         if name == "export-iam":
-            parts = dict.fromkeys(("groups", "svcaccts", "group_mappings"), None) | {
+            parts = dict.fromkeys(("groups", "group_mappings"), None) | {
+                "svcaccts": {
+                    name: {"secretKey": f"{name}-secret", "parent": user, "status": "on"}
+                    for name, user in self.accounts.items()
+                },
                 "policies": self.users,
                 "users": {n: {"secretKey": f"{n}-secret", "status": "enabled"} for n in self.users},
                 "user_mappings": {name: {"policy": name} for name in self.users},

@@ -16,7 +16,7 @@ from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
 from dynamo.kernel.model.formats.migration import MIGRATION_RUN, MIGRATION_STATE
 from tests.features.backup.conftest import Operator
 from tests.features.file_operations.store import Rest, decode, problem
-from tests.features.migration.fake_minio import VERSIONING
+from tests.features.migration.fake_minio import VERSIONING, Reply
 from tests.features.migration.stage import URL, Migration
 from tests.features.write_table.stage import KeyedSite
 from tests.support.cluster import API_PORT, Body
@@ -367,6 +367,21 @@ def test_keys_come_with_the_finish_and_some_need_their_own_consent(plain):
     assert list_outcomes("--finish --add-wide-keys") == unchanged | {"wide": "added"}
     assert can_read("ann")
     assert site.call("PUT /payroll/a", b"1", APP).status == 200
+
+
+def test_a_service_account_is_not_added_if_its_user_was_revoked_here(plain):
+    plain.minio.users = {name: policy(statement("Allow", "box/*")) for name in ("app", "gone")}
+    plain.minio.accounts = {"laptop": "gone", "phone": "app"}
+    plain.site.make_key("gone", id="gone", secret=SECRET)
+    plain.site.admin("DELETE /v1/keys/gone")
+    keys = {key["id"]: key for key in plain.report("--finish")["keys"]}
+    assert (keys["laptop"]["outcome"], keys["phone"]["outcome"]) == ("skipped", "added")
+    assert "Its user app differs here" in keys["phone"]["reason"]
+
+
+def test_a_setting_without_content_is_not_set(plain):
+    plain.minio.alter = lambda line, _: Reply(204) if "website" in line else None
+    assert plain.report("--finish")["buckets"][0]["losses"] == []
 
 
 def test_the_root_key_needs_its_own_consent(plain):

@@ -26,6 +26,8 @@ Consent = Literal["", "root", "wide"]
 
 CONSENT_OPTIONS: dict[Consent, str] = {"root": "--add-root-key", "wide": "--add-wide-keys"}
 
+_REVOKED = "It was revoked here."
+
 
 @attrs.define(eq=False)
 class PlannedKey:
@@ -69,7 +71,11 @@ class KeyTransfer:
             and bucket.name not in migrated_names
             and (bucket.is_recreated or not bucket.has_source(store.identity))
         ]
-        return [self._plan_key(key, is_root, other_names) for key, is_root in self._list_keys()]
+        keys = {key.id: self._plan_key(key, root, other_names) for key, root in self._list_keys()}
+        for planned in keys.values():
+            if planned.outcome == "new" and planned.key.user in store.export["users"]:
+                _follow_user(planned, keys[planned.key.user])
+        return list(keys.values())
 
     def _list_keys(self) -> Iterator[tuple[ExportedKey, bool]]:
         """Yield each key, and whether it is root's."""
@@ -103,7 +109,7 @@ class KeyTransfer:
         if found.status == "exists":
             return PlannedKey(key, "same")
         if found.status == "revoked":
-            return PlannedKey(key, "skipped", "It was revoked here.")
+            return PlannedKey(key, "skipped", _REVOKED)
         if key.disabled:
             return PlannedKey(key, "skipped", "It is not in use.")
         if is_root:
@@ -131,7 +137,19 @@ class KeyTransfer:
             result = import_key(self.target.node, planned.key, None)
             planned.outcome = "added" if result.outcome == "created" else "failed"
             planned.consent = ""
-            planned.reason = " ".join((*result.problems, *result.warnings))
+            notes = (n for n in (*result.problems, *result.warnings) if n not in planned.reason)
+            planned.reason = " ".join((planned.reason, *notes)).strip()
             if planned.reason:
                 prefix = "Not added. " * (planned.outcome == "failed")
                 self.report.warn(f"{key_id}: {prefix}{planned.reason}")
+
+
+def _follow_user(account: PlannedKey, user: PlannedKey) -> None:
+    """Keep a new service account from undoing what was done to its user here."""
+    if user.reason == _REVOKED:
+        account.outcome = "skipped"
+        account.reason = f"Its user {user.key.id} was revoked here."
+        account.consent = ""
+    elif user.outcome == "differs":
+        note = f"Its user {user.key.id} differs here, but it gets MinIO's permissions."
+        account.reason = f"{account.reason} {note}".strip()

@@ -92,7 +92,7 @@ class SourceStore:
             except SourceError as error:
                 if error.is_temporary or error.store_code == "NoSuchBucket":
                     raise
-                if error.status not in (404, 405, 501):
+                if error.status not in (204, 404, 405, 501):
                     unread_names.append(name)
             else:
                 if not _is_blank(document):
