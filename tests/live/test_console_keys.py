@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import pytest_twisted
 
+from tests.features.access.policies import allow, document
 from tests.support.balancers import TOKEN, cluster_behind
 from tests.support.browser import Browser, Page
 from tests.support.processes import Cluster
@@ -25,6 +26,7 @@ PICTURE = (
     b'<svg xmlns="http://www.w3.org/2000/svg" width="40" height="30"><path d="M0 0h9v9z"/></svg>'
 )
 SOON_S = 60.0
+ALLOW_ALL = json.dumps(document(allow("*", "*")))
 
 
 @pytest_twisted.async_yield_fixture(scope="module")
@@ -243,4 +245,40 @@ async def test_a_public_bucket_can_be_seen_without_a_key(node: Cluster, browser:
     assert "Delete" not in page.text(".selection")
     page.js("location.hash = '#/files/closed/'")
     page.wait("document.querySelector('.login')", SOON_S)
+    page.close()
+
+
+@pytest_twisted.ensureDeferred
+async def test_changes_of_a_minio_user_offer_to_include_its_service_accounts(
+    node: Cluster, browser: Browser
+) -> None:
+    async def find_account() -> Any:
+        keys = (await ask(node, "GET", "keys")).json()["keys"]
+        return next((key for key in keys if key["id"] == "7QK2"), None)
+
+    def confirm(button: str) -> None:
+        page.wait("document.querySelector('dialog')?.innerText.includes('7QK2 (<b>phone)')", SOON_S)
+        page.js("document.querySelector('dialog [name=accounts]')?.click()")
+        page.click_button(button, "dialog", SOON_S)
+        page.wait("!document.querySelector('dialog')", SOON_S)
+
+    user = {"secret": "a-long-secret", "user": "bob", "policies": {"all": ALLOW_ALL}}
+    account = user | {"account_name": "<b>phone", "session_policy": ALLOW_ALL}
+    for key_id, imported in (("bob", user), ("7QK2", account)):
+        assert (await ask(node, "PUT", f"keys/{key_id}/import", imported)).status == 200
+        assert (await ask(node, "PUT", f"keys/{key_id}/rights", {"right": "read"})).status == 200
+    page = browser.open(f"{node.url_for('n1')}/#/keys/bob")
+    log_in(page, "admin", TOKEN)
+    page.wait_for_text("service account \u201c<b>phone\u201d of bob", SOON_S)
+
+    page.js("document.querySelector('[aria-label=\"Read all buckets\"]').click()")
+    confirm("Remove from them too")
+    assert (await find_account())["in_all_buckets"] == []
+    page.click_button("Remove policy", seconds=SOON_S)
+    confirm("Remove")
+    policy = (await find_account())["policy"]
+    assert (json.loads(policy["documents"][""])["Statement"], policy["session"]) == ([], ALLOW_ALL)
+    page.click_button("Revoke", seconds=SOON_S)
+    confirm("Revoke")
+    assert await find_account() is None
     page.close()

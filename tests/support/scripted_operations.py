@@ -184,6 +184,7 @@ def administer(send: Send, site: Site, disk: Path) -> None:
     policy = json.dumps({"Statement": [{"Effect": "Allow", "Action": "s3:*", "Resource": "*"}]})
     imported = {"secret": SECRET, "user": "ann", "policies": {"all": policy}}
     send("PUT", "/v1/keys/{key_id}/import", json.dumps(imported).encode())
+    send("PUT", "/v1/keys/{key_id}/inherited-policy", policy.encode())
     send("PUT", "/v1/keys/{key_id}/policy", policy.encode())
     post("/v1/keys/{key_id}/check", action="read", bucket="saved", key="file")
     send("PUT", "/v1/keys/{key_id}/expiry", b'{"expires": "90d"}')

@@ -25,6 +25,8 @@ from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.features.access.commands.key_lookup import warn_if_open
 from dynamo.features.access.commands.key_policy import read_policy_file
+from dynamo.features.access.commands.service_accounts import warn_of_partial_denials
+from dynamo.features.access.rules.service_accounts import append_account, read_service_account
 from dynamo.features.object_lock.confirmation import confirm_default_retention, with_mode_option
 from dynamo.features.object_lock.periods import format_default_retention, read_period
 from dynamo.text.phrases import escape_control_chars, format_access_key
@@ -139,7 +141,8 @@ def policy(session: Session, name: str, file: BinaryIO | None, remove: bool) -> 
     response = client.request("PUT", f"{path}/settings", body={"policy": text})
     session.report_result(response, f"The policy is {'removed' if remove else 'set'}.")
     print_warnings(response)
-    if not remove:
+    if text is not None:
+        warn_of_partial_denials(session, client, name, text)
         warn_if_open(client)
 
 
@@ -234,7 +237,8 @@ def access(session: Session, name: str) -> None:
     report = response.json()
     for client in report["clients"]:
         key_id = client["key"]
-        print_text(format_access_key(key_id, client["name"]) if key_id else "Anonymous clients")
+        label = format_access_key(key_id, client["name"]) if key_id else "Anonymous clients"
+        print_text(append_account(label, read_service_account(client)))
         for sentence in client["summary"]:
             print_text(sentence, prefix="  ")
     for note in report["notes"]:

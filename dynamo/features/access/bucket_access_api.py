@@ -21,7 +21,7 @@ from dynamo.features.access.rules.effective_access import (
     evaluate_activity,
     merge_prefixes,
 )
-from dynamo.features.access.rules.entries import ALL_BUCKETS, StoredKey
+from dynamo.features.access.rules.entries import ALL_BUCKETS, ServiceAccount, StoredKey
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
@@ -58,6 +58,9 @@ class _BucketClientJson(msgspec.Struct):
     """By activity: `list`, `list_versions`, `read`, `read_versions`, `read_metadata`, `write`,
     `manage_uploads`, `tag`, `share_files`, `set_retention`, `set_legal_holds`, `delete`,
     `delete_versions`, `bypass_governance`, `read_settings`, `configure` and `see`."""
+
+    service_account: ServiceAccount | None = None
+    """Set if the key was a service account in MinIO. Only the admin and the key itself get it."""
 
 
 class _BucketAccessJson(msgspec.Struct):
@@ -127,7 +130,8 @@ class BucketAccessApi:
         if key is None or not can_see_key:
             return _BucketClientJson(key_id, "", state, None, summary, permissions)
         expires_at = None if key.expires_ms is None else timestamp(key.expires_ms)
-        return _BucketClientJson(key_id, key.name, state, expires_at, summary, permissions)
+        account = key.find_service_account(key_id)
+        return _BucketClientJson(key_id, key.name, state, expires_at, summary, permissions, account)
 
     async def _evaluate(
         self, request: Request, bucket: Bucket, key_id: str | None

@@ -7,9 +7,15 @@ from typing import Literal
 import msgspec
 from msgspec.structs import replace
 
-from dynamo.errors import BucketExists
+from dynamo.errors import BadRequest, BucketExists
 from dynamo.features.access.keys import AccessKeyManager, KeyExists, NewKey, check_key_id
-from dynamo.features.access.rules.entries import KeyAuthor, KeyPolicy, StoredKey, key_entry_name
+from dynamo.features.access.rules.entries import (
+    KeyAuthor,
+    KeyPolicy,
+    ServiceAccount,
+    StoredKey,
+    key_entry_name,
+)
 from dynamo.features.access.rules.identity_policy import validate_policy
 
 
@@ -29,27 +35,43 @@ async def import_key(
     expires_ms: int | None,
     policy: KeyPolicy,
     author: KeyAuthor,
+    account_name: str = "",
 ) -> ImportResult:
     """Create, update or re-enable a key. Raise `KeyExists` if an unrelated key has its id."""
     check_key_id(key.id)
     validate_policy(policy)
     keys.require_policy_support()
     sealed_secret = await keys.sealing.seal(key.id, keys.choose_secret(key.secret))
+    user = policy.minio_user
+    account = None if user == key.id else ServiceAccount(user, account_name)
+    imported = StoredKey(
+        key.id, sealed_secret, expires_ms, policy=policy, created_by=author, service_account=account
+    )
     entry = await keys.buckets.read_latest(key_entry_name(key.id))
     if not entry.exists:
         if entry.generation:
             return ImportResult("revoked")
-        new_key = StoredKey(key.id, b"", expires_ms, policy=policy, created_by=author)
         try:
-            await keys.create(key, replace(new_key, imported_secret=sealed_secret))
+            await keys.create(key, replace(imported, imported_secret=sealed_secret))
         except BucketExists:
             raise KeyExists(key.id) from None
         return ImportResult("created")
+    return await _update_key(keys, key, imported)
+
+
+async def _update_key(keys: AccessKeyManager, key: NewKey, imported: StoredKey) -> ImportResult:
+    """Make an existing key like `imported`, except for what was changed here."""
+    sealed_secret = imported.secret
     result = ImportResult("unchanged")
 
     def edit(old_key: StoredKey) -> StoredKey:
         result.kept = []
-        new_key = replace(old_key, expires_ms=expires_ms, is_disabled=False)
+        new_key = replace(
+            old_key,
+            expires_ms=imported.expires_ms,
+            is_disabled=False,
+            service_account=imported.service_account,
+        )
         secret = keys.unseal(key.id, old_key.secret)
         sealed_import = old_key.imported_secret
         imported_secret = keys.unseal(key.id, sealed_import) if sealed_import else None
@@ -60,20 +82,39 @@ async def import_key(
             raise KeyExists(key.id)
         elif imported_secret == secret:
             new_key = replace(new_key, secret=sealed_secret, imported_secret=sealed_secret)
-            new_key = replace(new_key, old_secret=b"", rotated_by=author)
+            new_key = replace(new_key, old_secret=b"", rotated_by=imported.created_by)
         else:
             result.kept.append("secret")
         old_policy = old_key.policy
-        is_local = imported_secret is not None if old_policy is None else not old_policy.minio_user
+        is_local = imported_secret is not None if old_policy is None else not old_policy.is_imported
         if is_local:
             result.kept.append("policy")
         else:
-            new_key = replace(new_key, policy=policy)
+            new_key = replace(new_key, policy=imported.policy)
         result.outcome = "unchanged" if new_key == old_key else "updated"
         return new_key
 
     await keys.change(key.id, edit)
     return result
+
+
+async def set_inherited_policy(keys: AccessKeyManager, key_id: str, text: str) -> None:
+    """Replace the policies that a service account has from its user.
+
+    Its session policy stays, and so do MinIO's evaluation rules, on which that one relies.
+    """
+
+    def edit(key: StoredKey) -> StoredKey:
+        if key.policy is None or key.policy.minio_user in ("", key_id):
+            raise BadRequest(
+                "bad_parameter",
+                "The key does not have the policies of a MinIO user. Set its policy separately.",
+            )
+        policy = replace(key.policy, documents=(("", text),))
+        validate_policy(policy)
+        return replace(key, policy=policy)
+
+    await keys.change(key_id, edit)
 
 
 async def disable_key(keys: AccessKeyManager, key_id: str, secret: str | None) -> None:

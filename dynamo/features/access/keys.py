@@ -243,7 +243,12 @@ class AccessKeyManager:
     async def set_policy(self, key_id: str, policy: KeyPolicy | None) -> None:
         """Replace or remove the identity policy of a key. Raises `PolicyError` and `NoSuchKey`."""
         self.check_policy(policy)
-        await self.change(key_id, lambda key: msgspec.structs.replace(key, policy=policy))
+
+        def edit(key: StoredKey) -> StoredKey:
+            account = key.find_service_account(key_id)
+            return msgspec.structs.replace(key, policy=policy, service_account=account)
+
+        await self.change(key_id, edit)
 
     def check_policy(self, policy: KeyPolicy | None) -> None:
         """Raise `PolicyError` or `UnsupportedFeature` if no key can have this policy."""

@@ -31,6 +31,7 @@ from dynamo.features.access.rules.entries import (
     KeyPolicy,
     Right,
     RightName,
+    ServiceAccount,
     key_entry_name,
 )
 from dynamo.features.access.rules.grant_review import list_grant_warnings
@@ -179,6 +180,9 @@ class KeyJson(msgspec.Struct):
     disabled: bool
     """True if an import found the key disabled or deleted in MinIO."""
 
+    service_account: ServiceAccount | None
+    """Set if the key was a service account in MinIO."""
+
     created_by: KeyAuthor | None
     """Null if that is not known, as for keys from before release 0.7.0."""
 
@@ -213,6 +217,9 @@ class _RevokedKeyJson(msgspec.Struct):
 
     unknown_to: tuple[str, ...]
     """Members that are down. They apply the revocation before they authenticate clients again."""
+
+    service_accounts: list[str] | UnsetType = UNSET
+    """If the key was a MinIO user, the IDs of its service accounts. They are not revoked."""
 
 
 class _RightInBucketJson(msgspec.Struct):
@@ -369,7 +376,14 @@ class KeysApi:
         revocation = await self._keys.for_request(request).revoke(
             name, attempt=read_idempotent_attempt(request), client_left=request.check_client_left
         )
-        return json_response(_RevokedKeyJson(name, revocation.known_to, revocation.unknown_to))
+        account_ids = sorted(
+            other_id
+            for other_id, key in self._keys.table.keys.items()
+            if (account := key.find_service_account(other_id)) and account.user == name
+        )
+        return json_response(
+            _RevokedKeyJson(name, revocation.known_to, revocation.unknown_to, account_ids or UNSET)
+        )
 
     @app.route("/v1/token", methods=["PUT"])
     @describe(
@@ -538,6 +552,7 @@ class KeysApi:
             policy=None if key.policy is None else self._describe_policy(key_id, key.policy),
             imported=bool(key.imported_secret),
             disabled=key.is_disabled,
+            service_account=key.find_service_account(key_id),
             created_by=key.created_by,
             rotated_by=key.rotated_by,
             in_all_buckets=[

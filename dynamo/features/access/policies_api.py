@@ -12,7 +12,12 @@ import msgspec
 
 from dynamo.errors import AccessDenied, BadRequest, NoSuchBucket, NoSuchFile, UnsupportedFeature
 from dynamo.features.access.gate import AccessGate
-from dynamo.features.access.imported_keys import ImportResult, disable_key, import_key
+from dynamo.features.access.imported_keys import (
+    ImportResult,
+    disable_key,
+    import_key,
+    set_inherited_policy,
+)
 from dynamo.features.access.keys import AccessKeyManager, KeyExists, NewKey, NoSuchKey
 from dynamo.features.access.keys_api import KEY_ID, read_expiry_ms
 from dynamo.features.access.permissions import access_of, object_permissions
@@ -89,6 +94,9 @@ class _KeyImportJson(msgspec.Struct, forbid_unknown_fields=True):
     session_policy: str = ""
     expires: str | None = None
 
+    account_name: Annotated[str, msgspec.Meta(max_length=255)] = ""
+    """The name of a service account in MinIO."""
+
 
 class _KeyDisablingJson(msgspec.Struct, forbid_unknown_fields=True):
     secret: str | None = None
@@ -119,15 +127,7 @@ class PoliciesApi:
     )
     async def set_key_policy(self, request: Request, key_id: str) -> HttpResponse:
         """Replace the identity policy of an access key."""
-        read_query(request, NO_PARAMETERS)
-        reject_unsupported_headers(request.head.fields)
-        data = await read_small_body(request, POLICY_BYTES_MAX, "policy")
-        request.access.confirm()
-        require_json(request.head.fields)
-        try:
-            policy = KeyPolicy((("", decode_text(data)),))
-        except BadText as error:
-            raise PolicyError(f"The policy {error}.") from None
+        policy = KeyPolicy((("", await _read_policy(request)),))
         await self.keys.for_request(request).set_policy(decode_path(key_id.encode()), policy)
         add_warning_header(request)
         return HttpResponse(204, [])
@@ -146,6 +146,28 @@ class PoliciesApi:
         read_query(request, NO_PARAMETERS)
         reject_unsupported_headers(request.head.fields)
         await self.keys.for_request(request).set_policy(decode_path(key_id.encode()), None)
+        add_warning_header(request)
+        return HttpResponse(204, [])
+
+    @app.route("/v1/keys/<key_id>/inherited-policy", methods=["PUT"])
+    @describe(
+        "Keys",
+        needs="admin",
+        balancing="once",
+        path=KEY_ID,
+        body=_PolicyDocumentJson,
+        responses={204: _APPLIED_RESPONSE},
+        errors=(NoSuchKey, PolicyError),
+    )
+    async def set_inherited_key_policy(self, request: Request, key_id: str) -> HttpResponse:
+        """Replace the policies that a service account has from its MinIO user.
+
+        Its session policy and MinIO's evaluation rules still apply.
+        """
+        text = await _read_policy(request)
+        await set_inherited_policy(
+            self.keys.for_request(request), decode_path(key_id.encode()), text
+        )
         add_warning_header(request)
         return HttpResponse(204, [])
 
@@ -170,8 +192,9 @@ class PoliciesApi:
         )
         new_key = NewKey(decode_path(key_id.encode()), params.secret)
         author = access_of(request).as_key_author()
+        keys = self.keys.for_request(request)
         return json_response(
-            await import_key(self.keys.for_request(request), new_key, expires_ms, policy, author)
+            await import_key(keys, new_key, expires_ms, policy, author, params.account_name)
         )
 
     @app.route("/v1/keys/<key_id>/disable", methods=["POST"])
@@ -280,3 +303,15 @@ def _read_action(params: _AccessCheckJson) -> str:
             raise BadRequest("bad_parameter", f"s3:{action} needs an object, as in BUCKET/FILE.")
         check_key(params.key)
     return action
+
+
+async def _read_policy(request: Request) -> str:
+    read_query(request, NO_PARAMETERS)
+    reject_unsupported_headers(request.head.fields)
+    data = await read_small_body(request, POLICY_BYTES_MAX, "policy")
+    request.access.confirm()
+    require_json(request.head.fields)
+    try:
+        return decode_text(data)
+    except BadText as error:
+        raise PolicyError(f"The policy {error}.") from None

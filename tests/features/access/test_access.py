@@ -163,6 +163,7 @@ ROWS: dict[str, frozenset[str]] = {
     "POST /v1/keys/<key_id>/rotate": NOBODY_ELSE,
     "PUT /v1/keys/<key_id>/policy": NOBODY_ELSE,
     "DELETE /v1/keys/<key_id>/policy": NOBODY_ELSE,
+    "PUT /v1/keys/<key_id>/inherited-policy": NOBODY_ELSE,
     "PUT /v1/keys/<key_id>/import": NOBODY_ELSE,
     "POST /v1/keys/<key_id>/disable": NOBODY_ELSE,
     "POST /v1/keys/<key_id>/check": NOBODY_ELSE,

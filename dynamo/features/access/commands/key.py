@@ -28,9 +28,21 @@ from dynamo.features.access.commands.key_lookup import (
     describe_grants,
     fetch_keys,
     find_key,
+    select_key,
 )
 from dynamo.features.access.commands.key_policy import check, policy
+from dynamo.features.access.commands.service_accounts import (
+    warn_of_accounts,
+    warn_of_valid_accounts,
+    with_accounts_option,
+)
 from dynamo.features.access.rules.grant_review import list_grant_warnings
+from dynamo.features.access.rules.service_accounts import (
+    append_account,
+    format_accounts,
+    list_service_accounts,
+    read_service_account,
+)
 from dynamo.text.keys import join_id_and_secret
 from dynamo.text.phrases import (
     escape_control_chars,
@@ -216,7 +228,8 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
     secret and its presigned URLs stop working immediately.
     """
     client = session.client()
-    access_key = find_key(client, key)
+    keys = fetch_keys(client)
+    access_key = select_key(keys, key)
     expiry = f"after {render_duration(overlap)}" if overlap else "immediately"
     if not overlap:
         confirm(f"Rotate the key {_name_and_id(access_key)}? Its old secret expires {expiry}.", yes)
@@ -239,6 +252,9 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
     else:
         _print_key(new_key, is_user_supplied=secret is not None)
         click.echo(f"The old secret expires {expiry}.", err=True)
+    accounts = list_service_accounts(keys, access_key["id"])
+    advice = "If those may have leaked too, rotate each of them."
+    warn_of_accounts(session, access_key["id"], accounts, "keep their secrets", advice)
     if saved_login == session.login and saved_login.key.startswith(
         join_id_and_secret(new_key["id"], "")
     ):
@@ -265,8 +281,9 @@ def allow(session: Session, key: str, **rights: tuple[str]) -> None:
 @command.command("disallow")
 @click.argument("key")
 @click.argument("place", type=STORED_PATH, metavar="BUCKET[/PREFIX]")
+@with_accounts_option
 @with_cluster
-def disallow(session: Session, key: str, place: str) -> None:
+def disallow(session: Session, key: str, place: str, includes_accounts: bool) -> None:
     """Remove a key's grants in a bucket.
 
     With a prefix, remove only the grants for that prefix. '*' removes the grants that apply to all
@@ -275,8 +292,11 @@ def disallow(session: Session, key: str, place: str) -> None:
     client = session.client()
     path = parse_path(place)
     query = {"prefix": path.key} if path.key else None
-    key_id = find_key(client, key)["id"]
-    client.request("DELETE", _grants_path(client, path.bucket, key_id), query)
+    keys = fetch_keys(client)
+    key_id = select_key(keys, key)["id"]
+    accounts = list_service_accounts(keys, key_id)
+    for grantee_id in (key_id, *(account["id"] for account in accounts if includes_accounts)):
+        client.request("DELETE", _grants_path(client, path.bucket, grantee_id), query)
     # Show the remaining grants: a mistyped prefix removes nothing, and a bucket's creator stays its
     # owner.
     access_key = find_key(client, key_id)
@@ -290,27 +310,65 @@ def disallow(session: Session, key: str, place: str) -> None:
         )
     if access_key.get("policy"):
         click.echo("The key's policy may still allow access. See `dynamo key check`.", err=True)
+    if includes_accounts:
+        state = "may still have access through their policies or other grants"
+        warn_of_accounts(session, key_id, accounts, state, "See `dynamo key check`.")
+    else:
+        warn_of_accounts(session, key_id, accounts, "keep their permissions")
 
 
 @command.command("rm")
 @click.argument("key")
+@with_accounts_option
 @with_yes_option
 @with_cluster
-def revoke(session: Session, key: str, yes: bool) -> None:
-    """Revoke a key permanently. KEY is its name or its id."""
+def revoke(session: Session, key: str, includes_accounts: bool, yes: bool) -> None:
+    """Revoke a key permanently. KEY is its name or its id.
+
+    The service accounts of a user from MinIO are keys of their own. The command names them, and
+    asks whether to revoke them too. With --yes alone, they stay valid.
+    """
     client = session.client()
-    access_key = find_key(client, key)
-    confirm(f"Revoke the key {_name_and_id(access_key)}? Its clients will lose access.", yes)
-    # The key existed a moment ago, so a 404 means that an earlier attempt revoked it.
-    response = client.request(
-        "DELETE", f"/v1/keys/{quote_segment(access_key['id'])}", accept=(404,)
-    )
+    keys = fetch_keys(client)
+    accounts = list_service_accounts(keys, key)
+    is_revoked_user = bool(accounts) and all(other["id"] != key for other in keys)
+    if is_revoked_user and includes_accounts:
+        confirm(f"Revoke {_name_accounts(key, accounts)}? Their clients will lose access.", yes)
+        _revoke_keys(session, client, accounts)
+        return
+    if is_revoked_user:
+        warn_of_valid_accounts(session, key, accounts)
+    access_key = select_key(keys, key)
+    user = access_key["id"]
+    accounts = list_service_accounts(keys, user)
+    subject = f"the key {_name_and_id(access_key)}? Its"
+    if accounts and includes_accounts:
+        subject = f"the key {_name_and_id(access_key)} and {_name_accounts(user, accounts)}? Their"
+    confirm(f"Revoke {subject} clients will lose access.", yes)
+    if accounts and not (includes_accounts or yes):
+        includes_accounts = click.confirm(
+            f"Also revoke {_name_accounts(user, accounts)}?", err=True
+        )
+    _revoke_keys(session, client, [*(accounts if includes_accounts else ()), access_key])
+    if not includes_accounts:
+        warn_of_valid_accounts(session, user, accounts)
+
+
+def _name_accounts(user: str, accounts: list[Json]) -> str:
+    return escape_control_chars(f"the service accounts of {user}: {format_accounts(accounts)}")
+
+
+def _revoke_keys(session: Session, client: NodeClient, keys: list[Json]) -> None:
+    """Revoke keys in their order, and report the response for the last one."""
+    for key in keys:
+        # The key existed a moment ago, so a 404 means that an earlier attempt revoked it.
+        response = client.request("DELETE", f"/v1/keys/{quote_segment(key['id'])}", accept=(404,))
     revocation = response.json()
     message = ""
     if response.status == 200:
         members = revocation.get("known_to", ())
         verb = "rejects" if len(members) == 1 else "reject"
-        message = f"{render_names(members)} {verb} the key from now on."
+        message = f"{render_names(members)} {verb} the key{'s' * (len(keys) > 1)} from now on."
     if revocation.get("unknown_to"):
         message += (
             f" {render_names(revocation['unknown_to'])} cannot be reached, and will apply the "
@@ -344,12 +402,14 @@ def list_keys(session: Session) -> None:
             key["id"],
             "never" if key["expires"] is None else render_local_time(key["expires"], now),
             *([_describe_last_use(key["last_use"], now)] if has_last_use else []),
-            _summarize_permissions(key),
+            append_account(_summarize_permissions(key), read_service_account(key)),
         )
         for key in keys
     ]
     last_use_heading = ["LAST USED"] if has_last_use else []
-    print_table(("NAME", "ID", "EXPIRES", *last_use_heading, "PERMISSIONS"), rows)
+    print_table(
+        ("NAME", "ID", "EXPIRES", *last_use_heading, "PERMISSIONS"), rows, wrapped="PERMISSIONS"
+    )
     reasons = {member["node"]: member["why"] for member in listing.get("silent", ())}
     for reason in dict.fromkeys(reasons.values()):
         nodes = render_names([node for node in reasons if reasons[node] == reason])
@@ -377,6 +437,8 @@ def _summarize_permissions(key: Json) -> str:
         return "disabled"
     documents = key["policy"]["documents"] if key.get("policy") else ()
     policies = [f"policy {name}".strip() for name in documents]
+    if (key.get("policy") or {}).get("session"):
+        policies.append("limited by a session policy")
     return ", ".join((*describe_grants(key), *policies)) or "none"
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from dataclasses import asdict, dataclass, field
+from shlex import quote
 from zipfile import BadZipFile, ZipFile
 
 import click
@@ -24,12 +25,23 @@ from dynamo.features.access.commands.minio_export import (
     list_keys,
     read_export,
 )
+from dynamo.features.access.commands.service_accounts import (
+    warn_of_accounts,
+    warn_of_valid_accounts,
+)
+from dynamo.features.access.rules.service_accounts import (
+    append_account,
+    list_service_accounts,
+    read_service_account,
+)
 from dynamo.text.phrases import escape_control_chars, format_count, render_names
 
 _DIFFERENCES = (
     "Unlike in MinIO, a Deny in a bucket policy also applies to access keys. ACL headers are "
     "ignored for imported keys, as in MinIO, but take effect for all other keys."
 )
+_REVOKED = "Not imported, because it was revoked here."
+_KEPT = "Its {} was changed here, and is kept."
 
 
 @dataclass
@@ -75,24 +87,29 @@ def import_keys(
     if not keep_missing:
         imported_ids = {name for name, key in existing_keys.items() if key.get("imported")}
         missing_ids = sorted(imported_ids - {key.id for key in keys})
-        keys += [
-            ExportedKey(name, disabled="it is no longer in the export") for name in missing_ids
-        ]
+        keys += [_make_missing_key(existing_keys[key_id]) for key_id in missing_ids]
     if not session.as_json:
-        print_table(("ID", "POLICIES"), [(key.id, describe_policies(key)) for key in keys])
+        rows = [(key.id, describe_policies(key)) for key in keys]
+        print_table(("ID", "POLICIES"), rows, wrapped="POLICIES")
     click.echo(f"Warning: {_DIFFERENCES}", err=True)
     warn_if_open(client)
     if keys:
         confirm(f"Import {format_count(len(keys), 'key')}?", yes)
     problems = ["LDAP and OpenID identities are not supported."]
     reports = [_print_report(_ImportReport(name, problems=problems)) for name in external_users]
-    for key in keys:
-        report = (
-            _disable_key(client, key)
-            if key.disabled
-            else import_key(client, key, existing_keys.get(key.id))
-        )
+    revoked_ids = set()
+    for key in keys:  # Users come before their service accounts.
+        if key.disabled:
+            report = _disable_key(client, key)
+        elif key.user in revoked_ids and key.id not in existing_keys:
+            reason = f"Not imported, because its user {key.user} was revoked here."
+            report = _ImportReport(key.id, "skipped", [reason])
+        else:
+            report = import_key(client, key, existing_keys.get(key.id))
+        if report.warnings == [_REVOKED]:
+            revoked_ids.add(key.id)
         reports.append(_print_report(report))
+    _warn_of_remaining_accounts(session, client, reports)
     if session.as_json:
         click.echo(json.dumps({"keys": [*map(asdict, reports)], "warnings": [_DIFFERENCES]}))
     outcomes = [report.outcome for report in reports]
@@ -103,6 +120,32 @@ def import_keys(
             f"The permissions of {escape_control_chars(render_names(failed_ids))} differ from "
             "MinIO's. `dynamo key policy KEY FILE` sets another policy."
         )
+
+
+def _make_missing_key(key: Json) -> ExportedKey:
+    missing_key = ExportedKey(key["id"], disabled="it is no longer in the export")
+    if account := read_service_account(key):
+        missing_key.user, missing_key.account_name = account.user, account.name
+    return missing_key
+
+
+def _warn_of_remaining_accounts(
+    session: Session, client: NodeClient, reports: list[_ImportReport]
+) -> None:
+    """Name the service accounts that have more access than their user has here."""
+    keys = fetch_keys(client)
+    for report in reports:
+        user = report.id
+        if report.outcome in ("disabled", "skipped"):
+            warn_of_valid_accounts(session, user, list_service_accounts(keys, user))
+        elif _KEPT.format("policy") in report.warnings:
+            accounts = filter(_has_imported_policy, list_service_accounts(keys, user))
+            advice = f"`dynamo key policy {quote(user)} FILE --service-accounts` replaces them."
+            warn_of_accounts(session, user, accounts, "have its policies from MinIO", advice)
+
+
+def _has_imported_policy(key: Json) -> bool:
+    return bool(key["policy"]) and "" not in key["policy"]["documents"]
 
 
 def _read_export_file(file: str, root_users: list[str]) -> tuple[list[ExportedKey], list[str]]:
@@ -121,10 +164,10 @@ def _is_root(key: Json) -> bool:
 
 
 def describe_policies(key: ExportedKey) -> str:
-    if key.disabled:
-        return f"disabled: {key.disabled}"
     limit = ", limited by a session policy" if key.session_policy else ""
-    return (", ".join(key.policies) or "none") + limit
+    policies = (", ".join(key.policies) or "none") + limit
+    text = f"disabled: {key.disabled}" if key.disabled else policies
+    return append_account(text, key.service_account)
 
 
 def _print_report(report: _ImportReport) -> _ImportReport:
@@ -150,13 +193,17 @@ def import_key(client: NodeClient, key: ExportedKey, existing_key: Json | None) 
     field_names = ("secret", "user", "policies", "session_policy", "expires")
     body = {name: getattr(key, name) for name in field_names}
     path = f"/v1/keys/{quote_segment(key.id)}/import"
-    response = client.request("PUT", path, body=body, accept=(400, 409, 413))
+    named_body = body | {"account_name": key.account_name} if key.account_name else body
+    response = client.request("PUT", path, body=named_body, accept=(400, 409, 413))
+    if key.account_name and response.json().get("code") == "bad_body":
+        # A node before release 0.13 refuses the name.
+        response = client.request("PUT", path, body=body, accept=(400, 409, 413))
     result = response.json()
     if response.status != 200:
         return _ImportReport(key.id, problems=[result["detail"]])
     if result["outcome"] == "revoked":
-        return _ImportReport(key.id, "skipped", ["Not imported, because it was revoked here."])
-    warnings = [f"Its {part} was changed here, and is kept." for part in result["kept"]]
+        return _ImportReport(key.id, "skipped", [_REVOKED])
+    warnings = [_KEPT.format(part) for part in result["kept"]]
     report = _ImportReport(key.id, result["outcome"], warnings)
     if "policy" in result["kept"]:
         return report

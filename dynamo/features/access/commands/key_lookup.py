@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import click
@@ -25,7 +25,11 @@ def fetch_keys(client: NodeClient) -> list[Json]:
 
 def find_key(client: NodeClient, name_or_id: str) -> Json:
     """Return the key with this name or id. Raise `Failure` unless there is exactly one."""
-    keys = fetch_keys(client)
+    return select_key(fetch_keys(client), name_or_id)
+
+
+def select_key(keys: Sequence[Json], name_or_id: str) -> Json:
+    """Do what `find_key` does, with keys that were already fetched."""
     matches = [key for key in keys if name_or_id == key["id"]] or [
         key for key in keys if name_or_id == key["name"]
     ]

@@ -11,10 +11,19 @@ from dynamo.cli_support.path_arguments import parse_path
 from dynamo.cli_support.session import Session, warn, with_cluster
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient, quote_segment
-from dynamo.features.access.commands.key_lookup import Json, describe_grants, find_key, warn_if_open
+from dynamo.features.access.commands.key_lookup import (
+    Json,
+    describe_grants,
+    fetch_keys,
+    find_key,
+    select_key,
+    warn_if_open,
+)
+from dynamo.features.access.commands.service_accounts import warn_of_accounts, with_accounts_option
 from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX, parse_document
 from dynamo.features.access.rules.policy_changes import list_key_policy_warnings
 from dynamo.features.access.rules.policy_conditions import PolicyError
+from dynamo.features.access.rules.service_accounts import format_accounts, list_service_accounts
 from dynamo.text.decoding import BadText, decode_text
 from dynamo.text.json_text import compact_json
 from dynamo.text.phrases import escape_control_chars
@@ -22,31 +31,41 @@ from dynamo.text.phrases import escape_control_chars
 _FILE_BYTES_MAX = 50 * POLICY_BYTES_MAX
 """A printed policy is much larger than the stored one, because it is indented."""
 
+_EMPTY_POLICY = '{"Version": "2012-10-17", "Statement": []}'
+
 
 @click.command("policy")
 @click.argument("key")
 @click.argument("file", type=click.File("rb"), required=False)
 @click.option("--remove", is_flag=True, help="Remove the policy. The key's grants stay.")
+@with_accounts_option
 @with_cluster
-def policy(session: Session, key: str, file: BinaryIO | None, remove: bool) -> None:
+def policy(
+    session: Session, key: str, file: BinaryIO | None, remove: bool, includes_accounts: bool
+) -> None:
     """Show, replace or remove the IAM policy of a key.
 
     KEY is its name or id. FILE has the new policy as JSON; - is standard input. An Allow adds to
-    the key's grants, and a Deny overrides every permission.
+    the key's grants, and a Deny overrides every permission. With --service-accounts, each account
+    keeps its session policy and MinIO's evaluation rules.
     """
     if file is not None and remove:
         raise click.UsageError("Give either FILE or --remove.")
+    if includes_accounts and file is None and not remove:
+        raise click.UsageError("--service-accounts needs FILE or --remove.")
     client = session.client()
-    access_key = find_key(client, key)
+    keys = fetch_keys(client)
+    access_key = select_key(keys, key)
     if file is None and not remove:
         _print_policy(access_key.get("policy"), as_json=session.as_json)
         _print_warnings(access_key.get("policy"))
         return
     path = f"/v1/keys/{quote_segment(access_key['id'])}/policy"
+    text = _EMPTY_POLICY if file is None else read_policy_file(file)
     if file is None:
         client.request("DELETE", path)
     else:
-        _send_policy(client, path, read_policy_file(file))
+        _send_policy(client, path, text)
         warn_if_open(client)
     stored_policy = find_key(client, access_key["id"])["policy"]
     if session.as_json:
@@ -67,6 +86,33 @@ def policy(session: Session, key: str, file: BinaryIO | None, remove: bool) -> N
         click.echo("Warning: The key stays disabled until an import enables it.", err=True)
     if grants := ", ".join(describe_grants(access_key)):
         click.echo(f"The key keeps these grants: {escape_control_chars(grants)}", err=True)
+    accounts = list_service_accounts(keys, access_key["id"])
+    if includes_accounts:
+        _set_inherited_policies(client, accounts, text)
+    else:
+        warn_of_accounts(session, access_key["id"], accounts, "keep their permissions")
+
+
+def _set_inherited_policies(client: NodeClient, accounts: list[Json], text: str) -> None:
+    """Change as many accounts as possible. Raise `Failure` if one is left."""
+    failed_accounts = []
+    for account in accounts:
+        label = f"The service account {format_accounts([account])}"
+        try:
+            _send_policy(client, f"/v1/keys/{quote_segment(account['id'])}/inherited-policy", text)
+        except Failure as failure:
+            failed_accounts.append(account)
+            is_outdated = failure.code == "no_such_route"
+            message = f"{label}: {'Upgrade the node first.' if is_outdated else failure.message}"
+        else:
+            grants = ", ".join(describe_grants(account))
+            message = f"{label} follows the change{grants and f', and keeps its grants: {grants}'}."
+        click.echo(escape_control_chars(message), err=True)
+    if names := escape_control_chars(format_accounts(failed_accounts)):
+        raise Failure(
+            f"These service accounts may have their old permissions: {names}. "
+            "`dynamo key policy KEY FILE` replaces the whole policy of one."
+        )
 
 
 def read_policy_file(file: BinaryIO) -> str:

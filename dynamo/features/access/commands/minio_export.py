@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from zipfile import ZipFile
 
+from dynamo.features.access.rules.entries import ServiceAccount
 from dynamo.features.access.rules.minio_rules import list_unsupported_actions, parse_minio_policy
 from dynamo.features.access.rules.policy_conditions import PolicyError
 
@@ -38,6 +39,13 @@ class ExportedKey:
 
     problems: list[str] = field(default_factory=list)
     """A sentence for each permission that cannot be imported."""
+
+    account_name: str = ""
+    """The name of a service account. May be empty."""
+
+    @property
+    def service_account(self) -> ServiceAccount | None:
+        return None if self.user in ("", self.id) else ServiceAccount(self.user, self.account_name)
 
     def assign_deny_all_policy(self, reason: str) -> None:
         """Assign a deny-all policy, since skipping only an unsupported part could widen access."""
@@ -87,6 +95,7 @@ def _read_account(
     export: Mapping[str, Json], name: str, account: Json, root_users: Collection[str]
 ) -> ExportedKey:
     key = ExportedKey(name, account["secretKey"], account["parent"])
+    key.account_name = str(account.get("name") or "")[:255]
     if (account.get("expiration") or "") > "1971":
         key.expires = account["expiration"]
     session = account.get("sessionPolicy") or {}

@@ -47,6 +47,21 @@ class KeyPolicy(msgspec.Struct, frozen=True, array_like=True):
     minio_user: str = ""
     """The MinIO user from whom the policy was imported. If set, MinIO's evaluation rules apply."""
 
+    @property
+    def is_imported(self) -> bool:
+        """False if the documents were set in this cluster. Such a document has no name."""
+        return bool(self.minio_user) and all(name for name, _ in self.documents)
+
+
+class ServiceAccount(msgspec.Struct, frozen=True):
+    """The origin of an access key that was a service account in MinIO."""
+
+    user: str
+    """The MinIO user to whom it belongs. That is also the ID of the user's own key."""
+
+    name: str = ""
+    """Its name in MinIO. May be empty."""
+
 
 class KeyAuthor(msgspec.Struct, frozen=True):
     """The client that has set the secret of an access key."""
@@ -91,6 +106,13 @@ class StoredKey(msgspec.Struct, frozen=True, array_like=True):
     rotated_by: KeyAuthor | None = None
     old_secret_by: KeyAuthor | None = None
     """The `rotated_by` of `old_secret`."""
+
+    service_account: ServiceAccount | None = None
+    """Read it with `find_service_account`, because releases before 0.13 omit or drop it."""
+
+    def find_service_account(self, key_id: str) -> ServiceAccount | None:
+        user = self.policy.minio_user if self.policy else ""
+        return self.service_account or (None if user in ("", key_id) else ServiceAccount(user))
 
     def list_authors(self, now: float) -> list[KeyAuthor]:
         """Return the key's creator, and those who have set a secret that is valid at `now`."""

@@ -5,9 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from dynamo.features.access.rules.anonymous_access import can_policy_admit_anonymous
+from dynamo.features.access.rules.service_accounts import (
+    format_accounts,
+    is_valid,
+    list_service_accounts,
+)
 from dynamo.features.apply.rules.declaration import Declaration, Entry
 from dynamo.features.apply.rules.state import Json, State
-from dynamo.features.apply.rules.steps import WHOLE_FILE, Note
+from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Phase, Step, make_path
 from dynamo.text.phrases import format_access_key, render_names
 
 
@@ -42,6 +47,39 @@ def review_other_buckets(declaration: Declaration, state: State) -> Iterator[Not
     if names := [name for name in state.survey.public_buckets if name not in declaration.buckets]:
         message = f"Buckets that the file does not declare stay public: {render_names(names)}."
         yield Note(WHOLE_FILE, f"{message} Add them to `buckets`.")
+
+
+def review_service_accounts(
+    keys: Sequence[Entry], steps: Sequence[Step], state: State
+) -> Iterator[Note]:
+    """Report the service accounts that keep what the file takes from their MinIO user."""
+    revoked_ids = {key.name for key in keys if key.is_revoked}
+    restricted_ids = {step.entry.name for step in steps if _may_restrict_key(step)}
+    for key in keys:
+        if key.is_revoked:
+            handled_ids, change = revoked_ids, "`revoked: true`"
+        elif key.name in restricted_ids:
+            handled_ids, change = revoked_ids | restricted_ids, "the same restriction"
+        else:
+            continue
+        if names := format_accounts(
+            account
+            for account in list_service_accounts(state.keys.values(), key.name)
+            if account["id"] not in handled_ids and is_valid(account, state.now)
+        ):
+            message = (
+                f"These service accounts of {key.name} keep their access: {names}. To include "
+                f"them, give each an entry in `keys` with {change}."
+            )
+            yield Note(key.source.line, message, fails_strict=False)
+
+
+def _may_restrict_key(step: Step) -> bool:
+    """Return True if a step removes a grant, changes a key's policy, or shortens its validity."""
+    key_path = make_path("keys", step.entry.name)
+    if step.path == f"{key_path}/expiry":
+        return step.phase == Phase.REVOCATIONS
+    return step.path == f"{key_path}/policy" or "disallow" in (step.probe or ())
 
 
 def review_other_keys(keys: Sequence[Entry], state: State) -> Iterator[Note]:

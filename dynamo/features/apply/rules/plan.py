@@ -9,12 +9,17 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 
 from dynamo.features.access.rules.bucket_policy import parse_policy
+from dynamo.features.access.rules.service_accounts import review_denials
 from dynamo.features.access.rules.statements import Policy
 from dynamo.features.apply.rules.bucket_plan import plan_bucket
 from dynamo.features.apply.rules.declaration import ALL_BUCKETS, Declaration, Entry
 from dynamo.features.apply.rules.documents import encode_policy
 from dynamo.features.apply.rules.key_plan import KeyPlanner
-from dynamo.features.apply.rules.leftovers import review_other_buckets, review_other_keys
+from dynamo.features.apply.rules.leftovers import (
+    review_other_buckets,
+    review_other_keys,
+    review_service_accounts,
+)
 from dynamo.features.apply.rules.named_keys import resolve_key
 from dynamo.features.apply.rules.state import State
 from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Phase, Plan
@@ -36,6 +41,10 @@ def make_plan(declaration: Declaration, state: State, *, force: bool) -> Plan:
     key_names = _list_final_keys(keys, state)
     for name in (name for name in changed_policies if name in policies):
         plan.blockers += _check_principals(declaration.buckets[name], policies[name], key_names)
+        final_keys = [key for key_id, key in state.keys.items() if key_id in key_names]
+        for warning in review_denials(policies[name], final_keys, state.now):
+            line = declaration.buckets[name].line_of("policy")
+            plan.warnings.append(Note(line, warning, fails_strict=False))
     planner = KeyPlanner(
         state,
         named_buckets={ALL_BUCKETS, *declaration.list_named_buckets()},
@@ -45,6 +54,7 @@ def make_plan(declaration: Declaration, state: State, *, force: bool) -> Plan:
     for key in keys:
         planner.plan_key(plan, key)
     plan.warnings += review_other_buckets(declaration, state)
+    plan.warnings += review_service_accounts(keys, plan.steps, state)
     plan.warnings += review_other_keys(keys, state)
     if (keys or policies) and state.is_open:
         message = "Keys and policies restrict nobody until you set `access: keys` on all nodes."

@@ -3,6 +3,7 @@ import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf} from "./api.js";
 import {readable, withSigns} from "./file_names.js";
 import {count, day} from "./format.js";
+import {accountLabel} from "./service_accounts.js";
 
 const CLIENTS_SHOWN = 10;
 /** These only say that an activity has several actions, of which some are allowed. */
@@ -22,7 +23,8 @@ export function accessReport(report) {
     <p class="dim">${report.notes.join(" ")}</p>`;
 }
 
-function clientRow({key, name, state, expires, summary, permissions}) {
+function clientRow(client) {
+  const {key, name, state, expires, summary, permissions} = client;
   const {see = [], ...others} = permissions;
   const rules = Object.values(others).flat();
   const isConditional = ({depends_on: unknowns}) => unknowns.some(unknown => !ACTION_UNKNOWNS.includes(unknown));
@@ -30,6 +32,7 @@ function clientRow({key, name, state, expires, summary, permissions}) {
   return html`<li><div class="links">
       ${key === null ? html`<b><i>Anonymous clients</i></b>` : html`<b><bdi>${readable(name || key)}</bdi></b>`}
       ${name && name !== key ? html`<code class="dim">${readable(key)}</code>` : nothing}
+      ${accountLabel(client)}
       ${badge(key === null && [...rules, ...see].some(({allowed}) => allowed !== "no"), "public")}
       ${badge(rules.some(isConditional), "conditional")}
       ${badge(rules.some(({prefix}) => prefix), "by prefix", "calm")}

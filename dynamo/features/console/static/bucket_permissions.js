@@ -5,6 +5,7 @@ import {accessReport, readAccess} from "./bucket_access.js";
 import {putAndWarn} from "./change_warnings.js";
 import {openDialog} from "./dialog.js";
 import {readable} from "./file_names.js";
+import {accountLabel, accountsOf, offerToTakeGrant} from "./service_accounts.js";
 import {session} from "./session.js";
 
 const VERBS = {read: "has a grant to read", write: "has a grant to write", owner: "has a grant as an owner"};
@@ -12,7 +13,7 @@ const VERBS = {read: "has a grant to read", write: "has a grant to write", owner
 /** `closed()` is called when the dialog has closed. */
 export function showPermissions(bucket, closed) {
   const path = `${pathOf(bucket)}/keys`;
-  const state = {told: null, access: null, latestRead: null, names: new Map(), error: ""};
+  const state = {told: null, access: null, latestRead: null, keys: [], names: new Map(), error: ""};
   const attempt = async work => {
     state.error = "";
     try {
@@ -25,8 +26,11 @@ export function showPermissions(bucket, closed) {
     }
     dialog.draw();
   };
-  const take = ({key, right, prefix}) => attempt(() =>
-    send("DELETE", `${path}/${encodeURIComponent(key)}?${new URLSearchParams({right, prefix: prefix ?? ""})}`));
+  const take = ({key, right, prefix}) => attempt(async () => {
+    const takeFrom = id => send("DELETE", `${path}/${encodeURIComponent(id)}?${new URLSearchParams({right, prefix: prefix ?? ""})}`);
+    await takeFrom(key);
+    offerToTakeGrant(accountsOf(key, state.keys), takeFrom, () => attempt(() => {}));
+  });
   const dialog = openDialog({
     title: html`Permissions on <bdi>${readable(bucket)}</bdi>`,
     button: "Allow",
@@ -49,13 +53,14 @@ export function showPermissions(bucket, closed) {
   });
   attempt(async () => {
     // Only the admin sees the names of all keys.
-    const keys = session.hasToken ? (await get("v1/keys")).keys : [session.key];
-    state.names = new Map(keys.map(({id, name}) => [id, name]));
+    state.keys = session.hasToken ? (await get("v1/keys")).keys : [session.key];
+    state.names = new Map(state.keys.map(({id, name}) => [id, name]));
   });
 }
 
-function list({told, names}, take) {
-  const name = id => html`<b><bdi>${readable(names.get(id) || id)}</bdi></b>`;
+function list({told, keys, names}, take) {
+  const labelOf = id => keys.filter(key => key.id === id && key.service_account).map(key => html` ${accountLabel(key)}`);
+  const name = id => html`<b><bdi>${readable(names.get(id) || id)}</bdi></b>${labelOf(id)}`;
   const rights = told.rights.filter(({key, right}) => key !== told.owner || right !== "owner");
   return html`<ul class="holders-of-rights">
     ${told.owner ? html`<li><span>${name(told.owner)} created the bucket and owns it</span></li>` : nothing}

@@ -6,6 +6,7 @@ import {copyButton} from "./copy_button.js";
 import {openDialog} from "./dialog.js";
 import {readable} from "./file_names.js";
 import {names} from "./format.js";
+import {accountsChoice, changeAccounts, nameAccounts} from "./service_accounts.js";
 import {logIn, session} from "./session.js";
 
 const DAY_MS = 86400000;
@@ -61,12 +62,13 @@ function showSecret(key, bucket, error) {
 }
 
 /** Rotate a key's secret after confirmation, and show the new one. */
-export function askToRotate(key) {
+export function askToRotate(key, accounts) {
   openDialog({
     title: html`A new secret for <bdi>${readable(key.name || key.id)}</bdi>?`,
     button: "Rotate secret",
     isDangerous: true,
     content: () => html`<p>The key keeps its id, its permissions and its buckets.</p>
+      ${accounts.length ? html`<p class="notice">Its service accounts keep their secrets: <bdi>${nameAccounts(accounts)}</bdi></p>` : nothing}
       <label>The old secret and its presigned URLs expire <select name="overlap" autofocus>${options(OVERLAPS)}</select></label>`,
     act: async ({overlap}) => {
       const made = await post(`v1/keys/${encodeURIComponent(key.id)}/rotate`, {overlap: Number(overlap)});
@@ -77,16 +79,21 @@ export function askToRotate(key) {
 }
 
 /** Revoke a key after confirmation. `done(message)` reports which nodes already reject it. */
-export function askToRevoke(key, done) {
+export function askToRevoke(key, accounts, done) {
+  const revoke = ({id}) => send("DELETE", `v1/keys/${encodeURIComponent(id)}`);
+  const revokeIfPresent = account => revoke(account).catch(error => (error.status === 404 ? null : Promise.reject(error)));
   openDialog({
     title: html`Revoke ${key.name || key.id}?`,
     button: "Revoke",
     isDangerous: true,
-    content: () => html`<p>All nodes will reject the key and its presigned URLs. This cannot be undone.</p>`,
-    act: async () => {
-      const response = await send("DELETE", `v1/keys/${encodeURIComponent(key.id)}`);
+    content: () => html`<p>All nodes will reject the key and its presigned URLs. This cannot be undone.</p>
+      ${accountsChoice(accounts, "Also revoke its service accounts")}`,
+    act: async ({accounts: includesAccounts}) => {
+      if (includesAccounts) await changeAccounts(accounts, revokeIfPresent);
+      const response = await revoke(key);
       const told = response.status === 204 ? {} : await response.json();
-      await done(`${key.name || key.id} is revoked. ${refusedBy(told)}`);
+      const ofAccounts = accounts.length ? ` Its service accounts are ${includesAccounts ? "revoked too" : "not revoked"}: ${nameAccounts(accounts)}.` : "";
+      await done(`${key.name || key.id} is revoked. ${refusedBy(told)}${ofAccounts}`);
     },
   });
 }

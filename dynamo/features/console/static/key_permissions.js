@@ -5,6 +5,7 @@ import {putAndWarn} from "./change_warnings.js";
 import {redraw} from "./drawing.js";
 import {readable} from "./file_names.js";
 import {count} from "./format.js";
+import {offerToTakeGrant} from "./service_accounts.js";
 
 const RIGHTS = ["read", "write", "owner"];
 const WORDS = {read: "Read", write: "Write", owner: "Own"};
@@ -13,7 +14,7 @@ const SHOWN = 30;
 
 const state = {begin: "", error: "", isBusy: false};
 
-/** Render a key's permissions. `changed()` reloads the keys after each change. */
+/** Render the permissions of a key, which has its service `accounts`. `changed()` reloads the keys after each change. */
 export function keyPermissions(key, buckets, changed) {
   const given = rightsOf(key).filter(({prefix}) => prefix);
   const found = buckets.filter(name => name.includes(state.begin));
@@ -70,11 +71,11 @@ function folderForm(key, buckets, changed) {
 async function change(key, {bucket, right, prefix}, isGiven, changed) {
   Object.assign(state, {error: "", isBusy: true});
   redraw();
-  const id = encodeURIComponent(key.id);
-  const path = bucket === null ? `v1/keys/${id}/rights` : `${pathOf(bucket)}/keys/${id}`;
+  const pathOfGrants = id => (bucket === null ? `v1/keys/${encodeURIComponent(id)}/rights` : `${pathOf(bucket)}/keys/${encodeURIComponent(id)}`);
+  const take = id => send("DELETE", `${pathOfGrants(id)}?${new URLSearchParams({right, prefix: prefix ?? ""})}`);
   try {
-    if (isGiven) await putAndWarn(path, {right, prefix: prefix || null});
-    else await send("DELETE", `${path}?${new URLSearchParams({right, prefix: prefix ?? ""})}`);
+    if (isGiven) await putAndWarn(pathOfGrants(key.id), {right, prefix: prefix || null});
+    else await take(key.id).then(() => offerToTakeGrant(key.accounts, take, changed));
   } catch (error) {
     state.error = error.message;
   }

@@ -4,12 +4,20 @@ import {send} from "./api.js";
 import {showWarningHeader} from "./change_warnings.js";
 import {openDialog} from "./dialog.js";
 import {policyField, policyText} from "./policy_text.js";
+import {accountsChoice, changeAccounts} from "./service_accounts.js";
 
 const pathOfPolicy = key => `v1/keys/${encodeURIComponent(key.id)}/policy`;
 const EXAMPLE = {Effect: "Allow", Action: "s3:GetObject", Resource: "arn:aws:s3:::photos/*"};
+const EMPTY_POLICY = JSON.stringify({Version: "2012-10-17", Statement: []});
+
+const putPolicy = (path, body) => send("PUT", path, {body, headers: {"Content-Type": "application/json"}});
+
+/** Replace the policies that service accounts have from their user. Their session policies stay. */
+const passOn = (accounts, policy) =>
+  changeAccounts(accounts, ({id}) => putPolicy(`v1/keys/${encodeURIComponent(id)}/inherited-policy`, policy));
 
 /** Return the policy section of a key. `changed()` is called after a change. */
-export function keyPolicy(key, changed) {
+export function keyPolicy(key, accounts, changed) {
   const {documents = {}, session, minio_user: user, warnings = []} = key.policy ?? {};
   const shown = (title, text) => html`<details ?open=${!user}><summary>${title}</summary>${policyText(text)}</details>`;
   return html`<h3>Policy</h3>
@@ -18,11 +26,11 @@ export function keyPolicy(key, changed) {
     ${warnings.map(text => html`<p class="notice">${text}</p>`)}
     ${Object.entries(documents).map(([name, text]) => shown(name || "JSON", text))}
     ${session ? shown("Session policy", session) : nothing}
-    <div class="links"><button @click=${() => edit(key, changed)}>${user ? "Replace" : key.policy ? "Edit" : "Set"} policy…</button>
-      ${key.policy ? html`<button @click=${() => remove(key, changed)}>Remove policy…</button>` : nothing}</div>`;
+    <div class="links"><button @click=${() => edit(key, accounts, changed)}>${user ? "Replace" : key.policy ? "Edit" : "Set"} policy…</button>
+      ${key.policy ? html`<button @click=${() => remove(key, accounts, changed)}>Remove policy…</button>` : nothing}</div>`;
 }
 
-function edit(key, changed) {
+function edit(key, accounts, changed) {
   const current = key.policy?.documents[""];
   openDialog({
     title: html`Policy of <bdi>${key.name || key.id}</bdi>`,
@@ -30,17 +38,25 @@ function edit(key, changed) {
     isWide: true,
     content: () => html`<p>An Allow adds to the key's grants. A Deny overrides every permission.</p>
       ${key.policy?.minio_user ? html`<p class="notice">This replaces all imported policies, including a session policy. MinIO's evaluation rules then no longer apply.</p>` : nothing}
-      ${policyField("IAM policy", current, EXAMPLE)}`,
-    act: ({policy}) => send("PUT", pathOfPolicy(key), {body: policy, headers: {"Content-Type": "application/json"}}).then(showWarningHeader).then(changed),
+      ${policyField("IAM policy", current, EXAMPLE)}
+      ${accountsChoice(accounts, "Also set it for its service accounts, within their session policies")}`,
+    act: async ({policy, accounts: includesAccounts}) => {
+      showWarningHeader(await putPolicy(pathOfPolicy(key), policy));
+      await passOn(includesAccounts ? accounts : [], policy).finally(changed);
+    },
   });
 }
 
-function remove(key, changed) {
+function remove(key, accounts, changed) {
   openDialog({
     title: html`Remove the policy of <bdi>${key.name || key.id}</bdi>?`,
     button: "Remove",
     isDangerous: true,
-    content: () => html`<p>The key keeps its grants, and the policy's Deny statements no longer restrict them.</p>`,
-    act: () => send("DELETE", pathOfPolicy(key)).then(showWarningHeader).then(changed),
+    content: () => html`<p>The key keeps its grants, and the policy's Deny statements no longer restrict them.</p>
+      ${accountsChoice(accounts, "Also remove it from its service accounts")}`,
+    act: async ({accounts: includesAccounts}) => {
+      showWarningHeader(await send("DELETE", pathOfPolicy(key)));
+      await passOn(includesAccounts ? accounts : [], EMPTY_POLICY).finally(changed);
+    },
   });
 }

@@ -6,6 +6,7 @@ import {day, names} from "./format.js";
 import {askToRevoke, askToRotate, makeKey} from "./key_dialogs.js";
 import {keyPolicy} from "./key_policy.js";
 import {keyPermissions} from "./key_permissions.js";
+import {accountLabel, accountsOf, nameAccounts} from "./service_accounts.js";
 
 export const title = "Keys";
 const ASK_MS = 10000;
@@ -60,7 +61,7 @@ const empty = () => html`<section class="card empty"><p><b>There are no keys yet
 const table = (keys, open) => html`<table class="key-list stacked">
   <thead><tr><th>Name</th><th>Permissions</th><th>Last used</th><th class="wide">Expires</th></tr></thead>
   <tbody>${keys.map(key => html`<tr class=${key.id === open ? "chosen" : ""}>
-    <th scope="row"><a href=${`#/keys/${encodeURIComponent(key.id)}`}>${key.name || "(no name)"}</a><code class="dim">${key.id}</code></th>
+    <th scope="row"><a href=${`#/keys/${encodeURIComponent(key.id)}`}>${key.name || "(no name)"}</a><code class="dim">${key.id}</code>${accountLabel(key)}</th>
     <td class="summary">${sumUp(key)}</td><td data-label="Last used">${lastUse(key)}</td><td data-label="Expires" class="wide ${isOver(key) ? "warn" : "dim"}">${ends(key)}</td></tr>`)}</tbody>
 </table>`;
 
@@ -100,10 +101,12 @@ function sumUp({rights, in_all_buckets: everywhere, create_buckets: makes, polic
   });
   if (makes) said.push("creates buckets");
   if (policy) said.push(said.length ? "subject to its policy" : "what its policy allows");
+  if (policy?.session) said.push("limited by a session policy");
   return said.length ? said.join(", ") : html`<span class="dim">nothing yet</span>`;
 }
 
 function details(key) {
+  const accounts = accountsOf(key.id, known.keys);
   const revoked = told => {
     known.told = told;
     location.hash = "#/keys";
@@ -112,12 +115,13 @@ function details(key) {
   return html`<section class="card details" aria-labelledby="key">
     <div class="row"><h2 id="key" class="wrap" tabindex="-1">${key.name || "(no name)"}</h2>
       <a class="button quiet close" href="#/keys" aria-label="Close the key">✕</a></div>
-    <dl class="facts"><div><dt>Key</dt><dd><code>${key.id}</code></dd></div>
+    <dl class="facts"><div><dt>Key</dt><dd><code>${key.id}</code> ${accountLabel(key)}</dd></div>
+      ${accounts.length ? html`<div><dt>Service accounts</dt><dd><bdi>${nameAccounts(accounts)}</bdi></dd></div>` : nothing}
       <div><dt>Creates buckets</dt><dd>${key.create_buckets ? "yes, and owns them" : key.policy ? "if its policy allows it" : "no"}</dd></div>
       <div><dt>Expires</dt><dd>${ends(key)}</dd></div>
       <div><dt>Last used</dt><dd>${lastUse(key)}</dd></div></dl>
-    ${keyPermissions(key, known.buckets ?? [], read)}
-    ${keyPolicy(key, read)}
-    <div class="links"><button @click=${() => askToRotate(key)}>New secret…</button><button @click=${() => askToRevoke(key, revoked)}>Revoke…</button></div>
+    ${keyPermissions({...key, accounts}, known.buckets ?? [], read)}
+    ${keyPolicy(key, accounts, read)}
+    <div class="links"><button @click=${() => askToRotate(key, accounts)}>New secret…</button><button @click=${() => askToRevoke(key, accounts, revoked)}>Revoke…</button></div>
   </section>`;
 }
