@@ -284,7 +284,7 @@ $(RECIPES)/.installed: $(NODE_STAMP) tests/recipes/install examples/recipes/djan
 
 # The clients need their own versions of the AWS libraries, and awscli an older docutils.
 # Restic comes from the system's packages. Only its file is taken, so this needs no root privileges.
-# MinIO, its client, Garage and OpenTofu come from conda-forge.
+# MinIO, its client, Garage, SeaweedFS and OpenTofu come from conda-forge.
 $(CLIENTS)/.installed: $(STAMP) tests/clients/requirements.txt tests/clients/package.json
 	@set -e; \
 	echo "Installing S3 clients into $(CLIENTS); this takes a few minutes..."; \
@@ -302,7 +302,8 @@ $(CLIENTS)/.installed: $(STAMP) tests/clients/requirements.txt tests/clients/pac
 	fi; \
 	if command -v micromamba >/dev/null; then \
 		micromamba create --quiet --yes --prefix $(abspath $(CLIENTS))/stores --channel conda-forge \
-			minio-server=2025.01.20 minio-client=2025.08.13.08.35.41 garage=2.2.0 opentofu=1.11.5 \
-			&& ln -s $(addprefix ../stores/bin/,minio mc garage tofu) $(CLIENTS)/bin; \
+			minio-server=2025.01.20 minio-client=2025.08.13.08.35.41 garage=2.2.0 seaweedfs=4.18 \
+			opentofu=1.11.5 \
+			&& ln -s $(addprefix ../stores/bin/,minio mc garage weed tofu) $(CLIENTS)/bin; \
 	fi; \
 	touch $@

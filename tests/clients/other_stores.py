@@ -1,8 +1,9 @@
-"""Real MinIO and Garage on loopback, as the targets of mirrors."""
+"""Real MinIO, Garage and SeaweedFS on loopback, for mirrors and migrations."""
 
 from __future__ import annotations
 
 import base64
+import json
 import os
 import shutil
 import subprocess
@@ -109,4 +110,32 @@ def run_garage(folder: Path) -> Iterator[RealStore]:
         run(*garage, "layout", "apply", "--version", "1")
         run(*garage, "key", "import", "--yes", store.key_id, store.secret)
         run(*garage, "key", "allow", "--create-bucket", store.key_id)
+        yield store
+
+
+@contextmanager
+def run_seaweedfs(folder: Path) -> Iterator[RealStore]:
+    """Run a SeaweedFS whose master, volume server, filer and S3 gateway share one process."""
+    roles = ("s3", "master", "volume", "filer")
+    names = [f"{role}.port{suffix}" for role in roles for suffix in ("", ".grpc")]
+    ports = dict(zip(names, free_ports(len(names)), strict=True))
+    store = RealStore(f"http://127.0.0.1:{ports['s3.port']}", "admin", "the-password")
+    credentials = [{"accessKey": store.key_id, "secretKey": store.secret}]
+    identity = {"name": "admin", "actions": ["Admin"], "credentials": credentials}
+    (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    options = {
+        **ports,
+        "dir": folder,
+        "ip": "127.0.0.1",
+        "s3": "true",
+        "s3.config": folder / "s3.json",
+        "s3.port.iceberg": 0,
+        "master.peers": "none",
+        "master.telemetry": "false",
+        "master.volumeSizeLimitMB": 64,
+        "volume.max": 100,
+        "volume.minFreeSpace": "100MiB",
+    }
+    command = ("weed", "server", *(f"-{name}={value}" for name, value in options.items()))
+    with _running(folder / "log", b"Start Seaweed S3 API Server", *command):
         yield store
