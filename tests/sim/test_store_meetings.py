@@ -288,6 +288,25 @@ def test_all_processes_of_a_refused_host_wait():
 
 
 @long
+def test_every_process_of_a_host_reports_a_collision():
+    world = World(1, 2, settings={"cluster": {"partitions": 8}}, processes={"n1": 2})
+    machines = MachineFleet(1, 2, world)
+    world.start("n1/2")
+    for machine in (1, 2):
+        start(machines, (machine,), ())
+        machines.create_bucket(machine, "docs")
+        machines.put(machine, "docs/file", b"text")
+    machines.wait_until(lambda: machines.view(1).layout.in_ring("n1/2"), "n1/2 did not join")
+    machines.kill(2)
+    machines.start(2, seeds=(1,))
+    await_refusal(machines, 1, 2)
+    assert not world.node("n1/2").view.meetings.list_refused()
+    request = request_bytes(b"GET", b"/v1/problems", [], b"")
+    pending = machines.http_client.send(world.address("n1/2"), request, timeout_s=5, ending="close")
+    assert b"store_collision" in world.schedule.wait(pending).body
+
+
+@long
 def test_an_empty_node_with_a_seed_in_each_store_is_a_member_of_only_one():
     machines = make_stores()
     start(machines, (TRIAL,), ())

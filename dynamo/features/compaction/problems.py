@@ -132,6 +132,8 @@ class CompactionProblems:
         if self._task.setback is not None:
             impact += f" The last attempt has failed. {self._task.setback.message}"
         remedies = [Remedy("Keep the node running, and keep that directory and its disk.")]
+        if self._task.is_paused and not self._task.is_copying:
+            remedies.append(Remedy("Resume the task `compaction`, whose pause delays the return."))
         if (
             usage is not None
             and not self._task.is_copying
@@ -161,8 +163,8 @@ class CompactionProblems:
             "time, including those that were deleted since.",
             (
                 Remedy(
-                    f"Delete it on {host_of(self._member)}, unless you keep a snapshot or a copy "
-                    "of the data directory whose store/data.mdb links to it.",
+                    f"Delete it on {host_of(self._member)}, but only if no other node and no "
+                    "snapshot has a store/data.mdb that links to it.",
                     shlex.join(("rm", "-r", *folders)),
                 ),
             ),
@@ -180,8 +182,7 @@ class CompactionProblems:
 
 
 def _suggest_freeing(usage: Usage) -> Remedy:
-    missing_bytes = usage.needed_bytes - usage.available_bytes
     return Remedy(
-        f"Free {format_size(missing_bytes)} on the database's disk, delete as many bytes of small "
-        "files, or enlarge that disk."
+        f"Free {format_size(usage.missing_bytes)} on the database's disk, delete as many bytes of "
+        "small files, or enlarge that disk."
     )

@@ -106,6 +106,13 @@ class Usage:
         return self.needed_bytes <= self.available_bytes
 
     @property
+    def missing_bytes(self) -> int:
+        """The space to free until the copy fits. That may end the shortage, and bar the reserve."""
+        if attrs.evolve(self, free_bytes=self.needed_bytes).is_short:
+            return self.needed_bytes - self.free_bytes
+        return self.copy_bytes + self.reserve_bytes + UPLOAD_ROOM_BYTES - self.free_bytes
+
+    @property
     def can_return(self) -> bool:
         """True if the copy fits on the store's disk once the old file is gone."""
         return self.needed_bytes <= self.free_bytes + self.file_bytes

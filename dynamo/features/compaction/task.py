@@ -62,6 +62,10 @@ class StoreCompactor(Task):
         return self._run is not None
 
     @property
+    def is_paused(self) -> bool:
+        return self.name in self._kernel.background.runner.paused
+
+    @property
     def is_leaving(self) -> bool:
         """True once a hold can no longer prevent a move to the spare directory."""
         return self._run is not None and self._run.route is Route.TO_SPARE and self._run.is_swapping
@@ -203,7 +207,7 @@ class StoreCompactor(Task):
         for folder in sorted(set(folders) - set(self.old_copies)):
             log.info(
                 "{folder} has an old copy of the database, with files that may be deleted by now. "
-                "Delete it, unless a snapshot of this node links to it.",
+                "Delete it, unless a snapshot or a clone of this node links to it.",
                 folder=folder,
             )
         self.old_copies = folders

@@ -64,6 +64,12 @@ EVICTED = RollbackObstacle(
     "A node or disk is evicted.",
     "Let it rejoin, or remove it. `dynamo doctor` says how.",
 )
+DATABASE_IN_SPARE = RollbackObstacle(
+    "database_in_spare",
+    "0.12.0",
+    "A database is in its spare directory, from which older releases would never copy it back.",
+    "Wait until it has returned. `dynamo doctor` says what delays it.",
+)
 ROTATED_SECRET = RollbackObstacle(
     "rotated_secret", "0.4.0", "`dynamo secret rotate` has been used."
 )

@@ -49,6 +49,8 @@ class ObstacleFinder:
             yield rules.SET_ASIDE
         if view.get("meta", store_format.EVICTION_BARRIER) is not None:
             yield rules.EVICTED
+        if storage.engine.spare_file:
+            yield rules.DATABASE_IN_SPARE
         if obstacle := rules.BY_PROTOCOL.get(self._kernel.cluster.view.protocol.oldest):
             yield obstacle
         if self._kernel.cluster.requires_proof:

@@ -1,5 +1,6 @@
 """When a compaction is due, and where its copy fits."""
 
+import attrs
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -161,3 +162,15 @@ def test_a_copy_leaves_uploads_their_room_unless_it_ends_a_shortage(used, unused
     if route is not None and must_give_way(usage.free_bytes - usage.copy_bytes, RESERVE * MIB):
         assert route is Route.URGENT
         assert capacity < RESERVE
+
+
+@pytest.mark.parametrize("used", [1, 50, 100, 130, 500])
+@pytest.mark.parametrize("unused", [5, 30, 500])
+@pytest.mark.parametrize("capacity", [-RESERVE, -20, 0, 10, 70])
+def test_the_advised_space_is_the_least_with_which_the_copy_fits(used, unused, capacity):
+    usage = usage_of(used + unused, used, capacity)
+    if usage.fits_home:
+        return
+    free_bytes = usage.free_bytes + usage.missing_bytes
+    assert attrs.evolve(usage, free_bytes=free_bytes).fits_home
+    assert not attrs.evolve(usage, free_bytes=free_bytes - 1).fits_home

@@ -1,16 +1,18 @@
 """A real store in its spare directory, and the copies that it leaves there."""
 
+import errno
 import os
 import shutil
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from dynamo.errors import StorageFault
 from dynamo.features.compaction.copier import RowCopier
 from dynamo.features.multicore import directories
-from dynamo.kernel.storage.disk import lmdb_copy, volatile_places
+from dynamo.kernel.storage.disk import lmdb_copy, spare_copies, volatile_places
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from tests.support.compaction import STORE_FILES, compact, read_all, read_directory, write
 
@@ -116,6 +118,16 @@ def test_a_copy_that_is_deleted_just_before_its_swap_is_not_used(engine, spare, 
     with pytest.raises(StorageFault, match="was deleted"):
         compact(engine, uses_spare=True)
     assert (engine.spare_file, read_all(engine)) == ("", rows)
+
+
+def test_a_disk_without_space_for_the_record_can_use_a_spare(engine, store, spare, monkeypatch):
+    rows = read_all(engine)
+    with monkeypatch.context() as patch:
+        patch.setattr(spare_copies, "replace_file", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        compact(engine, uses_spare=True)
+    folder = str(Path(engine.spare_file).parent)
+    compact(engine)
+    assert (read_all(engine), review(clone(store, "restarted"))) == (rows, (folder,))
 
 
 def test_only_the_own_unfinished_copy_is_deleted(engine, store, spare, tmp_path):

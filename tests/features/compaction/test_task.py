@@ -289,6 +289,19 @@ def test_no_advice_names_a_restart_while_the_database_is_away(store, monkeypatch
     answer = store.ask("GET", "/v1/problems?scope=node", port=API_PORT).body.decode()
     assert all(code in answer for code in ("disk_fails", "task_paused", "compaction_pending"))
     assert not re.search(r"restart|stop n1", answer, re.IGNORECASE)
+    assert "whose pause delays the return" in answer
+
+
+def test_a_database_that_is_away_is_an_obstacle_to_a_rollback(store, monkeypatch):
+    def find_oldest_release():
+        return json.loads(store.ask("GET", "/v1/rollback", port=API_PORT).body)["oldest_release"]
+
+    disk = Disk(store, "n1", monkeypatch, capacity=100, spare=600)
+    store.cluster.until(lambda: disk.engine.spare_file, "the database leaves")
+    assert find_oldest_release() == "0.12.0"
+    disk.capacity = 600
+    store.cluster.until(lambda: not disk.engine.spare_file, "it returns", 5)
+    assert find_oldest_release() != "0.12.0"
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])

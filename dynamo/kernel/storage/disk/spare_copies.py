@@ -11,6 +11,7 @@ Only one process can remove the marker, and that process then decides what becom
 
 from __future__ import annotations
 
+import errno
 import json
 import shutil
 import tempfile
@@ -55,8 +56,14 @@ class SpareCopies:
         return folder
 
     def add(self, folder: Path) -> None:
-        if str(folder) not in self.folders:
-            self._save([*filter(_has_copy, self.folders), str(folder)])
+        """Record a copy. A full disk must not prevent it, so then only this process knows it."""
+        folders = tuple(dict.fromkeys([*filter(_has_copy, self.folders), str(folder)]))
+        try:
+            self._save(folders)
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise
+            self.folders = folders
 
     def mark_finished(self, folder: Path) -> None:
         """Durably exempt a copy from deletion. Raises `OSError` if another process deletes it."""
