@@ -11,13 +11,17 @@ import msgspec
 import pytest
 from click.testing import Result
 
+from dynamo.client.node_client import NodeClient
+from dynamo.client.node_list import NodeList
+from dynamo.features.access.commands.key_import import import_key
+from dynamo.features.access.commands.minio_export import make_root_key
 from dynamo.features.access.rules.entries import KeyPolicy, ServiceAccount, StoredKey
 from dynamo.features.access.rules.identity_policy import evaluate_key_policy
 from dynamo.features.access.rules.service_accounts import read_service_account
 from dynamo.features.access.rules.statements import PolicyRequest
 from tests.cli.test_key_policies import export_of, key, outcomes, run_import, stored
 from tests.features.access.policies import allow, deny, document
-from tests.support.scripted_node import Reply, ScriptedNode, problem, run_command
+from tests.support.scripted_node import FakeTime, Reply, ScriptedNode, problem, run_command
 
 NAMES = "7QK2 (laptop), narrow"
 OWN_FOLDER = document(allow("*", "photos/${aws:username}/*"))
@@ -182,6 +186,7 @@ def test_apply_names_the_accounts_that_it_leaves(store: ScriptedNode, export: An
     assert "service accounts" not in apply(store, {"keys": {"ann": {}}}).stderr
     result = apply(store, {"keys": {"ann": change, "narrow": change, "7QK2": {}}})
     assert "accounts of ann keep their access: 7QK2 (laptop). To include" in result.stderr
+    assert ("key policy ann FILE --service-accounts" in result.stderr) == ("revoked" not in change)
 
 
 def test_a_deny_of_a_user_names_the_accounts_that_it_omits(store: ScriptedNode, export: Any):
@@ -190,3 +195,25 @@ def test_a_deny_of_a_user_names_the_accounts_that_it_omits(store: ScriptedNode, 
     assert warning in apply(store, {"buckets": {"photos": {"policy": policy}}}).stderr
     words = ("bucket", "policy", "photos", "-")
     assert warning in run_command(*words, url=store.url, input=json.dumps(policy)).stderr
+
+
+def test_an_account_whose_import_was_refused_is_not_widened(store: ScriptedNode) -> None:
+    condition = {"StringEquals": {"s3:ExistingObjectTag/a": "b"}}
+    parts = export_of(allow("*", "*", Condition=condition), narrow={"sessionPolicy": OWN_FOLDER})
+    assert run_import(store, parts).exit_code == 1
+    wide_policy = json.dumps(document(allow("GetObject", "*")))
+    result = key(store, "policy", "ann", "-", "--service-accounts", input=wide_policy)
+    assert (result.exit_code, "narrow: Its import was refused" in result.stderr) == (1, True)
+    assert not is_allowed(store, "narrow", "GetObject", "photos/bob/a")
+
+
+def test_an_import_leaves_the_root_key_of_a_migration(store: ScriptedNode) -> None:
+    parts = export_of(job={"parent": "admin"})
+    client = NodeClient(NodeList(store.url, None), FakeTime().timing)
+    import_key(client, make_root_key("admin", "root secret"), None)
+    assert outcomes(run_import(store, parts)) == {"ann": "created", "job": "created"}
+    assert is_allowed(store, "job", "GetObject", "photos/a")
+    run_import(store, parts, "--root-user", "other")
+    key(store, "policy", "admin", "-", input=json.dumps(OWN_FOLDER))
+    run_import(store, parts, "--root-user", "admin")
+    assert not stored(store)["admin"]["disabled"]

@@ -17,6 +17,7 @@ from dynamo.features.access.rules.entries import (
     key_entry_name,
 )
 from dynamo.features.access.rules.identity_policy import validate_policy
+from dynamo.features.access.rules.minio_rules import REFUSED_POLICY
 
 
 class ImportResult(msgspec.Struct):
@@ -109,6 +110,12 @@ async def set_inherited_policy(keys: AccessKeyManager, key_id: str, text: str) -
             raise BadRequest(
                 "bad_parameter",
                 "The key does not have the policies of a MinIO user. Set its policy separately.",
+            )
+        if REFUSED_POLICY in dict(key.policy.documents):
+            raise BadRequest(
+                "bad_parameter",
+                "Its import was refused, so its limits in MinIO are unknown and it is denied "
+                "everything. Set its policy separately.",
             )
         policy = replace(key.policy, documents=(("", text),))
         validate_policy(policy)

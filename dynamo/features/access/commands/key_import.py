@@ -23,6 +23,7 @@ from dynamo.features.access.commands.minio_export import (
     ExportedKey,
     list_external_users,
     list_keys,
+    make_root_key,
     read_export,
 )
 from dynamo.features.access.commands.service_accounts import (
@@ -80,13 +81,13 @@ def import_keys(
     """
     client = session.client()
     existing_keys = {key["id"]: key for key in fetch_keys(client)}
-    root_users = (
-        [root_user] if root_user else [name for name, key in existing_keys.items() if _is_root(key)]
-    )
+    root_ids = [name for name, key in existing_keys.items() if _is_root(key)]
+    root_users = [root_user] if root_user else root_ids
     keys, external_users = _read_export_file(file, root_users)
     if not keep_missing:
         imported_ids = {name for name, key in existing_keys.items() if key.get("imported")}
-        missing_ids = sorted(imported_ids - {key.id for key in keys})
+        # No export has the root user, so no later import could enable its key again.
+        missing_ids = sorted(imported_ids - {*root_ids, *root_users, *(key.id for key in keys)})
         keys += [_make_missing_key(existing_keys[key_id]) for key_id in missing_ids]
     if not session.as_json:
         rows = [(key.id, describe_policies(key)) for key in keys]
@@ -159,6 +160,10 @@ def _read_export_file(file: str, root_users: list[str]) -> tuple[list[ExportedKe
 
 
 def _is_root(key: Json) -> bool:
+    """Return True for the root key that a migration has added, or a key that owns all buckets."""
+    policy = key.get("policy") or {}
+    if policy.get("minio_user") == key["id"]:
+        return bool(policy["documents"] == make_root_key(key["id"], "").policies)
     owns_all = any(grant["right"] == "owner" for grant in key.get("in_all_buckets", ()))
     return owns_all and not (key.get("imported") or key.get("policy") or key.get("disabled"))
 

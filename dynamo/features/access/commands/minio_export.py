@@ -9,7 +9,11 @@ from typing import Any
 from zipfile import ZipFile
 
 from dynamo.features.access.rules.entries import ServiceAccount
-from dynamo.features.access.rules.minio_rules import list_unsupported_actions, parse_minio_policy
+from dynamo.features.access.rules.minio_rules import (
+    REFUSED_POLICY,
+    list_unsupported_actions,
+    parse_minio_policy,
+)
 from dynamo.features.access.rules.policy_conditions import PolicyError
 
 Json = Mapping[str, Any]
@@ -49,7 +53,7 @@ class ExportedKey:
 
     def assign_deny_all_policy(self, reason: str) -> None:
         """Assign a deny-all policy, since skipping only an unsupported part could widen access."""
-        self.policies = {"import-refused": _wildcard_policy("Deny")}
+        self.policies = {REFUSED_POLICY: _wildcard_policy("Deny")}
         self.session_policy = ""
         self.problems = [f"{reason} The key is denied everything until it gets another policy."]
 

@@ -24,6 +24,9 @@ from dynamo.features.access.rules.statements import Policy, PolicyRequest, State
 FORCE_DELETE = "ForceDeleteBucket"
 """MinIO's action for deleting a bucket together with its objects."""
 
+REFUSED_POLICY = "import-refused"
+"""The name of the policy that denies everything to a key whose policies could not be imported."""
+
 _SUPPORTED_ACTIONS = [f"s3:{name}".lower() for name in (*ACTIONS, *ACCOUNT_ACTIONS, FORCE_DELETE)]
 _UNVERSIONED_ACTIONS = {
     versioned: plain for plain, versioned in VERSION_ACTIONS.items() if "Attributes" not in plain

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from shlex import quote
 
 from dynamo.features.access.rules.anonymous_access import can_policy_admit_anonymous
 from dynamo.features.access.rules.service_accounts import (
@@ -59,7 +60,11 @@ def review_service_accounts(
         if key.is_revoked:
             handled_ids, change = revoked_ids, "`revoked: true`"
         elif key.name in restricted_ids:
-            handled_ids, change = revoked_ids | restricted_ids, "the same restriction"
+            handled_ids = revoked_ids | restricted_ids
+            change = (
+                "the same grants or expiry. A `policy` there would remove its session policy, so "
+                f"run `dynamo key policy {quote(key.name)} FILE --service-accounts` instead"
+            )
         else:
             continue
         if names := format_accounts(
