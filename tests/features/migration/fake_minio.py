@@ -187,9 +187,10 @@ class FakeMinio:
             text += f"<{tag}><Key>{quote_plus(key)}</Key><ETag>{version.etag}</ETag>"
             text += f"<LastModified>{timestamp(version.date_ms)}</LastModified>"
             text += f"<Size>{len(version.body)}</Size>"
-            if with_versions:
+            text += f"<VersionId>{version.id}</VersionId>" * with_versions
+            if "metadata" in query:
                 meta = "".join(f"<{n}>{escape(v)}</{n}>" for n, v in version.headers.items())
-                text += f"<VersionId>{version.id}</VersionId><UserMetadata>{meta}</UserMetadata>"
+                text += f"<UserMetadata>{meta}</UserMetadata>"
                 text += f"<UserTags>{escape(version.tags)}</UserTags>"
             text += f"</{tag}>"
         root = "ListVersionsResult" if with_versions else "ListBucketResult"

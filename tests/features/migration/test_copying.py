@@ -193,6 +193,27 @@ def test_unlisted_keys_come_with_their_history(locked):
     locked.assert_equal()
 
 
+def test_names_with_a_backslash_are_reported_as_not_searched(plain):
+    plain.minio.put("box/a/b", b"1")
+    assert "Could not search" not in plain.run()
+    plain.minio.put("box/a/c\\d", b"1")
+    assert "A key such as a/c\\d/thumb would stay behind" in plain.run()
+    plain.minio.put("box/e\\f/g", b"1")
+    assert "in folders with a backslash, such as e\\f/" in plain.run("--finish", status=1)
+    plain.run("--finish --accept-loss")
+
+
+def test_a_metadata_name_that_breaks_the_listing_is_copied(plain):
+    plain.minio.put("box/a", b"1", **{"x-amz-meta-$id": "7"})
+    neighbor = plain.minio.put("box/b", b"2", tags="old=1")
+    plain.run()
+    neighbor.tags = "new=2"
+    plain.run("--finish")
+    plain.assert_equal()
+    assert plain.site.call("HEAD /box/a").headers["x-amz-meta-$id"] == "7"
+    assert plain.site.call("GET /box/b?tagging").xml.findtext("TagSet/Tag/Key") == "new"
+
+
 def test_a_key_that_cannot_search_says_so(plain):
     plain.minio.put("box/a", b"1")
     plain.key = "reader", "reader-secret"

@@ -126,6 +126,16 @@ def test_a_wrong_checksum_is_not_copied():
     assert ContentVerifier.from_headers(headers, 0, []).conclude() == (True, (), {})
 
 
+@pytest.mark.parametrize(("suffix", "part_sizes"), [("", []), ("-1", [0])])
+def test_a_placeholder_etag_leaves_only_the_size_to_check(suffix, part_sizes):
+    def conclude(digest):
+        return ContentVerifier.from_headers({"etag": digest + suffix}, 0, part_sizes).conclude()
+
+    assert not conclude("0" * 32).is_proven
+    with pytest.raises(ContentMismatch, match="ETag"):
+        conclude("0" * 31 + "1")
+
+
 def read_answer(answer):
     return dict(inspection.ArchiveReader(inspection.decrypt_answer(BytesIO(answer).read)))
 
@@ -165,6 +175,37 @@ def test_a_bucket_policy_keeps_the_effect_that_it_has_in_minio():
     for text in ("[]", make_policy(Principal="*", Condition={"Null": {"s3:versionid": "true"}})):
         with pytest.raises(PolicyError):
             convert_minio_policy(text)
+
+
+@pytest.mark.parametrize(
+    ("denied", "expected"),
+    [
+        ({"Action": "s3:getObject"}, ["s3:getObject", "s3:GetObjectVersion"]),
+        (
+            {"Action": ["s3:PutObject", "s3:Del*Object"]},
+            ["s3:PutObject", "s3:Del*Object", "s3:DeleteObjectVersion"],
+        ),
+        ({"Action": "s3:Get*"}, "s3:Get*"),
+        ({"Action": "s3:PutObject"}, "s3:PutObject"),
+        ({"NotAction": "s3:GetObject"}, None),
+    ],
+)
+def test_neither_a_key_nor_a_version_id_gets_past_a_deny(denied, expected):
+    allowing = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
+    denying = {"Effect": "Deny", "Principal": "*"} | denied
+    text = convert_minio_policy(json.dumps({"Statement": [allowing, denying]}))
+    limit = {"Condition": {"StringEquals": {"aws:PrincipalType": "Anonymous"}}}
+    assert json.loads(text)["Statement"] == [
+        allowing | limit,
+        denying | limit | ({"Action": expected} if expected else {}),
+    ]
+
+
+def test_a_deny_of_a_named_user_leaves_the_other_statements_as_they_are():
+    allowing = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
+    denying = allowing | {"Effect": "Deny", "Principal": {"AWS": "bob"}}
+    text = convert_minio_policy(json.dumps({"Statement": [allowing, denying]}))
+    assert json.loads(text)["Statement"] == [allowing]
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from dynamo.client.failure import Failure
 from dynamo.errors import BadRequest
 from dynamo.features.backup.rules.manifest import SavedBucket
 from dynamo.features.migration.engine.files import SourceFiles
-from dynamo.features.migration.engine.hidden_keys import HiddenKeySearch
+from dynamo.features.migration.engine.hidden_keys import BlindSpot, HiddenKeySearch
 from dynamo.features.migration.engine.inventory import Inventory
 from dynamo.features.migration.engine.report import Progress, Report
 from dynamo.features.migration.engine.source import SourceError
@@ -107,10 +107,12 @@ class BucketSync:
         context.progress.begin(f"Listing {self.name}")
         context.inventory.clear_entries(self.name)
         is_empty = True
+        blind_spot = BlindSpot()
         for page in self._files.list_pages():
             context.inventory.add_entries(self.name, page)
             context.progress.advance(len(page))
             is_empty &= not page
+            blind_spot.add_keys(entry.key for entry in page)
         if keys := context.store.list_upload_keys(self.name):
             self.report.add_loss(
                 f"Unfinished uploads stay behind, such as {format_names(set(keys))}."
@@ -121,6 +123,7 @@ class BucketSync:
                 for key, reason in search.run(is_listing_empty=is_empty):
                     self.report.add_loss(reason, key)
                 self._has_searched = True
+                blind_spot.report_to(self.report)
             except SourceError as error:
                 advice = "" if context.store.is_root else " Use MinIO's root key."
                 self.report.add_loss(

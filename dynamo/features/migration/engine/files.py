@@ -45,13 +45,11 @@ class SourceFiles:
         """Yield all versions from MinIO, and the current files from other stores."""
         with_versions = self.store.identity.is_minio
         common_query = make_listing_query(prefix, with_versions=with_versions)
-        common_query |= {"max-keys": str(PAGE_SIZE)} | (
-            {"metadata": "true"} if with_versions else {}
-        )
+        common_query |= {"max-keys": str(PAGE_SIZE)}
         query: dict[str, str] | None = {}
         empty_count = 0
         while query is not None:
-            root = self.store.client.get_xml(f"/{self.bucket}", common_query | query)
+            root = self._read_page(common_query | query)
             try:
                 entries, next_query = parse_entries(root, with_versions=with_versions)
             except ValueError as error:
@@ -61,6 +59,17 @@ class SourceFiles:
                 raise SourceError("The source's listing does not advance.", 200)
             yield entries
             query = next_query
+
+    def _read_page(self, query: dict[str, str]) -> Element:
+        path = f"/{self.bucket}"
+        if self.store.identity.is_minio:
+            try:
+                return self.store.client.get_xml(path, query | {"metadata": "true"})
+            except SourceError as error:
+                # MinIO writes a metadata name such as `$id` as an element, which is no valid XML.
+                if error.status != 200:
+                    raise
+        return self.store.client.get_xml(path, query)
 
     def find_listed(self, key: str, version_id: str) -> SourceEntry | None:
         """Return a version as the source lists it now."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import closing
 from email.utils import parsedate_to_datetime
 
@@ -10,7 +10,7 @@ import attrs
 
 from dynamo.features.migration.engine.files import SourceFiles
 from dynamo.features.migration.engine.inventory import Inventory
-from dynamo.features.migration.engine.report import Progress
+from dynamo.features.migration.engine.report import Progress, Report
 from dynamo.features.migration.engine.source import SourceError
 from dynamo.features.migration.engine.store import ADMIN_PATH
 from dynamo.features.migration.rules.entries import SourceEntry, normalize_etag
@@ -32,6 +32,34 @@ _PATTERN = "**/*/xl.meta"
 _SYSTEM_FOLDER = ".minio.sys"
 _DRIVE_FILE = "format.json"
 _ERROR_FILE = "GetRawData-err.txt"
+
+
+@attrs.define
+class BlindSpot:
+    """MinIO's search does not enter a name with a backslash. This has an example of each kind."""
+
+    folder: str = ""
+    file: str = ""
+
+    def add_keys(self, keys: Iterable[str]) -> None:
+        for key in keys:
+            folder, _, name = key.rpartition("/")
+            if "\\" in folder:
+                self.folder = self.folder or f"{folder}/"
+            elif "\\" in name:
+                self.file = self.file or key
+
+    def report_to(self, report: Report) -> None:
+        if self.folder:
+            report.add_loss(
+                "Could not search for unlisted keys in folders with a backslash, such as "
+                f"{self.folder}. Only a key below another, like a/b beside a, would stay behind."
+            )
+        elif self.file:
+            report.warn(
+                f"Could not search below files with a backslash. A key such as {self.file}/thumb "
+                "would stay behind."
+            )
 
 
 @attrs.frozen(repr=False)

@@ -8,7 +8,9 @@ from collections.abc import Iterable
 from typing import Any
 
 from dynamo.features.access.rules.minio_rules import parse_minio_policy
+from dynamo.features.access.rules.patterns import matches_pattern
 from dynamo.features.access.rules.policy_conditions import PolicyError
+from dynamo.features.access.rules.s3_actions import VERSION_ACTIONS
 from dynamo.features.access.rules.statements import Statement
 
 _PRINCIPAL_TYPE = "aws:PrincipalType"
@@ -21,17 +23,16 @@ def convert_minio_policy(text: str) -> str:
     """Return a bucket policy that has here the effect that `text` has in MinIO, or "" for none.
 
     MinIO applies it only to anonymous clients. So a statement about named principals has no
-    effect, and a Deny must not reach access keys. Raises `PolicyError`.
+    effect, and a Deny must not reach access keys. Neither may an Allow beside a Deny, because keys
+    would get what is denied. Raises `PolicyError`.
     """
     if "s3:versionid" in text.lower():
         raise PolicyError("It tests version ids, which are different here.")
     try:
         policy = json.loads(text)
-        statements = [
-            _limit_to_anonymous(statement) if statement["Effect"] == "Deny" else statement
-            for statement in policy["Statement"]
-            if _names_everybody(statement["Principal"])
-        ]
+        statements = [s for s in policy["Statement"] if _names_everybody(s["Principal"])]
+        if any(statement["Effect"] == "Deny" for statement in statements):
+            statements = [_limit_to_anonymous(_deny_versions(s)) for s in statements]
     except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
         raise PolicyError("It is not a policy in MinIO's format.") from None
     if statements == policy["Statement"]:
@@ -44,11 +45,28 @@ def _names_everybody(principal: Any) -> bool:
     return "*" in ([names] if isinstance(names, str) else names)
 
 
+def _deny_versions(statement: dict[str, Any]) -> dict[str, Any]:
+    """Extend a Deny to the versions of its objects, for which MinIO checks the same action."""
+    actions = statement.get("Action", [])
+    actions = [actions] if isinstance(actions, str) else actions
+
+    def is_named(action: str) -> bool:
+        return any(matches_pattern(pattern.lower(), f"s3:{action.lower()}") for pattern in actions)
+
+    added = [
+        f"s3:{versioned}"
+        for plain, versioned in VERSION_ACTIONS.items()
+        if is_named(plain) and not is_named(versioned)
+    ]
+    is_extended = added and statement["Effect"] == "Deny"
+    return statement | {"Action": [*actions, *added]} if is_extended else statement
+
+
 def _limit_to_anonymous(statement: dict[str, Any]) -> dict[str, Any]:
     conditions = statement.get("Condition", {})
     tests = conditions.get("StringEquals", {})
     if any(name.lower() == _PRINCIPAL_TYPE.lower() for name in tests):
-        raise PolicyError(f"A Deny tests {_PRINCIPAL_TYPE}, and could lock out access keys.")
+        raise PolicyError(f"It has a Deny and tests {_PRINCIPAL_TYPE}, so it could affect keys.")
     tests = tests | {_PRINCIPAL_TYPE: _ANONYMOUS}
     return statement | {"Condition": conditions | {"StringEquals": tests}}
 

@@ -17,6 +17,8 @@ from dynamo.kernel.model.formats.parts import Part
 
 _ALGORITHMS = ("crc32", "crc32c", "crc64nvme", "sha1", "sha256")
 _MD5_ETAG = re.compile(r"([0-9a-f]{32})(?:-([1-9][0-9]{0,4}))?")
+_PLACEHOLDER_MD5 = "0" * 32
+"""MinIO reports this for a file whose ETag it does not know."""
 
 
 class ContentMismatch(Exception):
@@ -67,7 +69,7 @@ class ContentVerifier:
         has_md5 = not headers.get(ENCRYPTION_HEADER, "").startswith("aws:") and count_parts(
             etag
         ) == len(part_sizes)
-        md5 = match[1] if match and has_md5 else ""
+        md5 = match[1] if match and has_md5 and match[1] != _PLACEHOLDER_MD5 else ""
         checksums = ((name, headers.get(f"x-amz-checksum-{name}")) for name in _ALGORITHMS)
         algorithm, checksum = next(((n, value) for n, value in checksums if value), ("", ""))
         hashers = {"whole": new_checksum(algorithm)} if algorithm else {}
