@@ -187,6 +187,7 @@ def test_apply_names_the_accounts_that_it_leaves(store: ScriptedNode, export: An
     result = apply(store, {"keys": {"ann": change, "narrow": change, "7QK2": {}}})
     assert "accounts of ann keep their access: 7QK2 (laptop). To include" in result.stderr
     assert ("key policy ann FILE --service-accounts" in result.stderr) == ("revoked" not in change)
+    assert ("narrow loses its session policy" in result.stderr) == ("policy" in change)
 
 
 def test_a_deny_of_a_user_names_the_accounts_that_it_omits(store: ScriptedNode, export: Any):

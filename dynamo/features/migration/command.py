@@ -165,6 +165,7 @@ def _migrate(session: Session, run: MigrationRun, choices: _Choices) -> None:
         run.synchronize()
         if is_finishing:
             run.check_unchanged()
+            transfer.check_unchanged(keys)
     has_failed = any(report.error for report in run.reports)
     can_finish = choices.accept_loss or not (has_failed or run.count_losses())
     has_buckets = not has_failed or any(not report.error for report in run.reports)

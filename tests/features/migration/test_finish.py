@@ -379,6 +379,24 @@ def test_a_service_account_is_not_added_if_its_user_was_revoked_here(plain):
     assert "Its user app differs here" in keys["phone"]["reason"]
 
 
+@pytest.mark.parametrize(("words", "status"), [("--finish", 1), ("--finish --accept-loss", 0)])
+def test_a_key_that_changes_during_the_finish_is_named_and_not_added(plain, words, status):
+    wide, narrow = (policy(statement("Allow", path)) for path in ("box/*", "box/a"))
+    plain.minio.users = dict.fromkeys(("kept", "gone", "narrowed"), wide)
+
+    def change_users(line, _):
+        if "versions" in line:
+            plain.minio.users = {"kept": wide, "narrowed": narrow, "late": wide}
+
+    plain.minio.alter = change_users
+    assert "during the finish: gone, late and narrowed." in plain.run(words, status)
+    keys = {key["id"]: key["outcome"] for key in plain.report("--finish")["keys"]}
+    assert keys == {"root": "same", "kept": "added" if status else "same"} | dict.fromkeys(
+        ("late", "narrowed"), "added"
+    )
+    assert plain.site.call("GET /box", token="gone.gone-secret").status == 403
+
+
 def test_a_setting_without_content_is_not_set(plain):
     plain.minio.alter = lambda line, _: Reply(204) if "website" in line else None
     assert plain.report("--finish")["buckets"][0]["losses"] == []

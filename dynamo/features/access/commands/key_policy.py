@@ -106,7 +106,10 @@ def _set_inherited_policies(client: NodeClient, accounts: list[Json], text: str)
             message = f"{label}: {'Upgrade the node first.' if is_outdated else failure.message}"
         else:
             grants = ", ".join(describe_grants(account))
-            message = f"{label} follows the change{grants and f', and keeps its grants: {grants}'}."
+            message = (
+                f"{label} follows the change{grants and f', and keeps its grants: {grants}'}. "
+                "By MinIO's rules, its permissions for a file also cover the old versions."
+            )
         click.echo(escape_control_chars(message), err=True)
     if names := escape_control_chars(format_accounts(failed_accounts)):
         raise Failure(

@@ -211,6 +211,9 @@ def _review_policy(key: Entry, existing: Json) -> Iterator[Note]:
         old_texts = existing["policy"]["documents"].values()
         for warning in list_key_policy_warnings(key.name, old_texts, texts):
             yield Note(line, warning.message)
+    if (existing.get("policy") or {}).get("session"):
+        message = f"Key {key.name} loses its session policy from MinIO, so more may be allowed."
+        yield Note(line, message, fails_strict=False)
 
 
 def _set_policy(phase: Phase, key: Entry, changes: list[Change], policy: Json | None) -> Step:

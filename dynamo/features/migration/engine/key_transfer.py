@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import Literal
 
 import attrs
@@ -11,6 +11,7 @@ import attrs
 from dynamo.features.access.commands.key_import import describe_policies, import_key
 from dynamo.features.access.commands.minio_export import (
     ExportedKey,
+    Json,
     list_external_users,
     list_keys,
     make_root_key,
@@ -71,23 +72,25 @@ class KeyTransfer:
             and bucket.name not in migrated_names
             and (bucket.is_recreated or not bucket.has_source(store.identity))
         ]
-        keys = {key.id: self._plan_key(key, root, other_names) for key, root in self._list_keys()}
+        keys = {
+            key.id: self._plan_key(key, is_root, other_names)
+            for key, is_root in self._list_keys(store.export)
+        }
         for planned in keys.values():
             if planned.outcome == "new" and planned.key.user in store.export["users"]:
                 _follow_user(planned, keys[planned.key.user])
         return list(keys.values())
 
-    def _list_keys(self) -> Iterator[tuple[ExportedKey, bool]]:
+    def _list_keys(self, export: Mapping[str, Json]) -> Iterator[tuple[ExportedKey, bool]]:
         """Yield each key, and whether it is root's."""
-        assert self.store.export is not None
         own_key = self.store.client.key
         if self.store.is_root:
             yield make_root_key(own_key.id, own_key.secret), True
         else:
             self.report.warn("Root's keys are copied only if the command has MinIO's root key.")
         root_users = [own_key.id] if self.store.is_root else []
-        for key in list_keys(self.store.export, root_users):
-            if root_users or key.user in self.store.export["users"]:
+        for key in list_keys(export, root_users):
+            if root_users or key.user in export["users"]:
                 yield key, False
 
     def _plan_key(self, key: ExportedKey, is_root: bool, other_names: list[str]) -> PlannedKey:
@@ -119,6 +122,22 @@ class KeyTransfer:
         ):
             return PlannedKey(key, "new", f"It would also reach {names}.", "wide")
         return PlannedKey(key, "new", " ".join(key.problems))
+
+    def check_unchanged(self, planned_keys: list[PlannedKey]) -> None:
+        """Report the keys that have changed in MinIO since the plan, and do not add those."""
+        if self.store.export is None:
+            return
+        new_keys = {key.id: key for key, _ in self._list_keys(self.store.reread_export())}
+        changed_ids = new_keys.keys() - {planned.key.id for planned in planned_keys}
+        for planned in planned_keys:
+            if new_keys.get(planned.key.id) != planned.key:
+                changed_ids.add(planned.key.id)
+                planned.outcome, planned.reason, planned.consent = "skipped", "It has changed.", ""
+        if changed_ids:
+            self.report.add_loss(
+                f"These keys changed in MinIO during the finish: {format_names(changed_ids)}. "
+                "Repeat the finish to add them as they are now."
+            )
 
     def add(self, planned_keys: list[PlannedKey], consents: Collection[Consent]) -> None:
         for planned in planned_keys:

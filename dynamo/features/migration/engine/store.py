@@ -69,6 +69,16 @@ class SourceStore:
     def is_root(self) -> bool:
         return self.identity.is_minio and not self.identity.limited_key_id
 
+    def reread_export(self) -> Mapping[str, Json]:
+        """Return MinIO's users and policies as they are now. Raises `Failure`."""
+        try:
+            export = _read_export(self.client)
+        except SourceError as error:
+            raise error.to_failure() from None
+        if export is None:
+            raise Failure("The source no longer shows its users to this key.", ends_all=True)
+        return export
+
     def list_buckets(self) -> dict[str, int]:
         """Return each bucket's creation date. Raises `Failure`, so it also tests the connection."""
         try:
