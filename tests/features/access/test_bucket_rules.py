@@ -10,9 +10,17 @@ import pytest
 
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.acl import Acl, canned_acl, encode_acl
+from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX
+from dynamo.features.access.rules.bucket_rules import (
+    CLOSED,
+    BucketRules,
+    parse_new_policy,
+    rules_of,
+)
 from dynamo.features.access.rules.decision import decide, owner_of_upload
 from dynamo.features.access.rules.entries import Right
 from dynamo.features.access.rules.operation import AccessOperation, ObjectPermissions
+from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 
@@ -153,6 +161,7 @@ def test_public_access_block_revokes_existing_public_access() -> None:
 )
 def test_configuration_from_a_newer_release_grants_nothing(documents: Mapping[str, str]) -> None:
     place = bucket("list", **documents)
+    assert rules_of(place) == BucketRules(acl("private"), is_readable=False, block=CLOSED)
     for action in ("GetObject", "ListBucket", "PutObject"):
         assert allowed(place, action) == {OWNER}
 
@@ -167,3 +176,41 @@ def test_upload_ownership() -> None:
     assert owners == {OWNER: None, WRITER: None, None: ""}, "they upload for the bucket's owner"
     assert owner(place, OTHER) == OTHER
     assert owner(bucket(ownership="BucketOwnerEnforced"), OTHER) is None
+
+
+PUBLIC_ACL = encode_acl(acl("public-read"))
+FOR_OTHER_BUCKET = policy("Allow", "s3:*").replace("album", "other")
+
+
+@pytest.mark.parametrize(
+    ("documents", "is_public"),
+    [
+        ({}, False),
+        ({"policy": policy("Allow", "s3:GetObject")}, True),
+        ({"policy": FOR_OTHER_BUCKET}, False),
+        ({"acl": PUBLIC_ACL}, True),
+        ({"acl": PUBLIC_ACL, "ownership": "BucketOwnerEnforced"}, False),
+        ({"acl": PUBLIC_ACL, "public_access": '{"ignore_public_acls": true}'}, False),
+    ],
+)
+def test_a_bucket_is_public_by_its_policy_or_by_an_acl_that_applies(documents, is_public) -> None:
+    assert rules_of(bucket(**documents)).is_public == is_public
+
+
+def test_a_bucket_without_an_acl_is_private() -> None:
+    default = Bucket("album").create(1, 1, BucketProperties(owner="DKNEW"))
+    assert rules_of(default).acl == acl("private", "DKNEW")
+    assert rules_of(bucket(ownership="BucketOwnerPreferred")).acl == acl("private")
+
+
+def test_a_new_policy_is_bounded_and_allows_only_those_whom_it_names() -> None:
+    allowing, denying = (policy(effect, "s3:*", {"AWS": OTHER}) for effect in ("Allow", "Deny"))
+    for text in (allowing.ljust(POLICY_BYTES_MAX), denying.replace("Principal", "NotPrincipal")):
+        assert len(parse_new_policy(text, "album").statements) == 1
+    for text in (
+        allowing.ljust(POLICY_BYTES_MAX + 1),
+        allowing.replace("Principal", "NotPrincipal"),
+        FOR_OTHER_BUCKET,
+    ):
+        with pytest.raises(PolicyError):
+            parse_new_policy(text, "album")

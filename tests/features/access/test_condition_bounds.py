@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 
 from dynamo.features.access.rules.patterns import bind_variable, fill_variables, strip_from_wildcard
@@ -71,15 +69,6 @@ def test_a_part_of_a_claim_decides_no_wildcard_and_no_variable():
     assert condition("StringNotEquals", "a", "jwt:groups").decide_by_subset(()) is None
     assert condition("StringNotEquals", "${jwt:sub}", "jwt:groups").decide_by_subset(("a",)) is None
     assert condition("Null", "true", "jwt:groups").decide_by_subset(()) is None
-
-
-@pytest.fixture
-def _other_time_zone(monkeypatch):
-    monkeypatch.setenv("TZ", "UTC+5")
-    time.tzset()
-    yield
-    monkeypatch.undo()
-    time.tzset()
 
 
 @pytest.mark.usefixtures("_other_time_zone")

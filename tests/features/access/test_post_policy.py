@@ -33,6 +33,8 @@ def test_a_form_that_fits_its_policy_passes() -> None:
     check([*CONDITIONS, TYPE])
     check([{"BUCKET": "album"}, ["EQ", "$KEY", "2027/a"], {"Content-type": "image/png"}])
     check([*CONDITIONS, TYPE, ["eq", "$x-amz-meta-a", "1"]], {"x-amz-meta-a": "1"})
+    check([*CONDITIONS, TYPE, ["eq", "$acl", ""], ["content-length-range", 1, 2]])
+    check([*CONDITIONS, TYPE], {"key": "2027/a,b", "content-type": "image/png; a=b"})
 
 
 @pytest.mark.parametrize(
@@ -44,18 +46,20 @@ def test_a_form_that_fits_its_policy_passes() -> None:
         ([*CONDITIONS, ["starts-with", "$Content-Type", "text/"]], "failed"),
         ([*CONDITIONS, TYPE, ["ends-with", "$key", "a"]], "failed"),
         ([*CONDITIONS, TYPE, ["eq", "key", "2027/a"]], "failed"),
+        ([*CONDITIONS, TYPE, ["content-length-range", "x", 2]], "failed"),
     ],
 )
 def test_a_form_that_breaks_its_policy_is_rejected(conditions: list[Any], why: str) -> None:
-    with pytest.raises(AccessDenied, match=why):
+    with pytest.raises(AccessDenied, match=why) as caught:
         check(conditions)
+    assert caught.value.code == "form_policy"
 
 
-def test_a_dollar_may_be_escaped() -> None:
-    """AWS asks for it, although JSON has no such escape."""
-    text = r'{"expiration": "2027-01-01T00:00:00Z", "conditions": [{"key": "\$a\\$"}]}'
+def test_a_dollar_and_a_vertical_tab_may_be_escaped() -> None:
+    """AWS asks for that, although JSON has no such escapes."""
+    text = r'{"expiration": "2027-01-01T00:00:00Z", "conditions": [{"key": "\$a\\$\v"}]}'
     policy = decode_policy(base64.b64encode(text.encode()).decode())
-    policy.check({"key": "$a\\$"}, NOW)
+    policy.check({"key": "$a\\$\v"}, NOW)
 
 
 def test_every_listed_content_type_must_match() -> None:
@@ -67,6 +71,12 @@ def test_every_listed_content_type_must_match() -> None:
 def test_policy_expires() -> None:
     with pytest.raises(AccessDenied, match="expired"):
         check([*CONDITIONS, TYPE], now=NOW + 11)
+
+
+@pytest.mark.usefixtures("_other_time_zone")
+def test_an_expiration_without_a_zone_is_in_utc() -> None:
+    for text in ("2027-01-01T00:00:00", "2027-01-01T01:00:00+01:00"):
+        assert decode_policy(encoded({"expiration": text, "conditions": []})).expires == NOW
 
 
 def test_the_narrowest_range_of_sizes_counts() -> None:
@@ -84,6 +94,7 @@ def test_the_narrowest_range_of_sizes_counts() -> None:
         {"conditions": CONDITIONS},
         {"expiration": "2027-01-01T00:00:00Z"},
         {"expiration": "soon", "conditions": CONDITIONS},
+        {"expiration": "2027-01-01 00:00:00Z", "conditions": CONDITIONS},
         {"expiration": 5, "conditions": CONDITIONS},
         {"expiration": "2027-01-01T00:00:00Z", "conditions": {}},
         {"expiration": "2027-01-01T00:00:00Z", "conditions": [{}]},

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
+from urllib.parse import quote
 
 import pytest
 
@@ -128,3 +129,63 @@ def test_the_date_may_have_the_form_of_version_4() -> None:
     assert is_valid(request)
     with pytest.raises(AccessDenied):
         is_valid(request, NOW + 3600)
+
+
+def link(query: bytes) -> SignedRequestParts:
+    return SignedRequestParts(b"GET", b"/b/k", query, {})
+
+
+def header(authorization: bytes, query: bytes = b"") -> SignedRequestParts:
+    fields = {b"authorization": authorization, b"date": b"20070327T193642Z"}
+    return SignedRequestParts(b"GET", b"/b/k", query, fields)
+
+
+@pytest.mark.parametrize(
+    ("request_line", "code"),
+    [
+        (header(b"AWS id:x", b"Signature=x"), "bad_signature"),
+        (header(b"AWS id"), "bad_credentials"),
+        (header(b"AWS id:"), "bad_credentials"),
+        (header(b"AWS :x"), "bad_credentials"),
+        (link(b"AWSAccessKeyId=id&Signature=x"), "bad_expiry"),
+        (link(b"AWSAccessKeyId=id&Signature=x&Expires=" + b"9" * 19), "bad_expiry"),
+    ],
+)
+def test_an_incomplete_signature_is_rejected(request_line, code) -> None:
+    with pytest.raises(AccessDenied) as caught:
+        read_signature_v2(request_line, NOW)
+    assert caught.value.code == code
+
+
+@pytest.mark.parametrize(
+    ("request_line", "expected"),
+    [
+        (header(b"AWS a b:c:x"), ("a b:c", b"x", False, NOW)),
+        (link(b"AWSAccessKeyId=id&Signature=x&Expires=" + b"9" * 18), ("id", b"x", True, None)),
+        (link(b"NoAWSAccessKeyId=id&NoSignature=x&Expires=9999999999"), ("", b"", True, None)),
+        (link(b"AWSAccessKeyId=id"), None),
+        (link(b"Signature=x"), None),
+    ],
+)
+def test_the_parts_of_a_signature_are_read(request_line, expected) -> None:
+    found = read_signature_v2(request_line, NOW)
+    assert (found and (found.key_id, found.value, found.is_link, found.signed_at)) == expected
+
+
+@pytest.mark.parametrize(
+    ("path", "query", "signed", "is_accepted"),
+    [
+        (b"/b", b"", b"/b", True),
+        (b"/b", b"", b"/b/", True),
+        (b"/b/k", b"", b"/b/k/", False),
+        (b"/b/k", b"&versionId=%31&acl", b"/b/k?acl&versionId=1", True),
+        (b"/b/k", b"&x-amz-b=1%20%202&x-amz-a=3", b"x-amz-a:3\nx-amz-b:1 2\n/b/k", True),
+        (b"/b/k", b"&x-amz-security-token=t", b"x-amz-security-token:t\n/b/k", True),
+        (b"/b/k", b"&x-amz-acl=public-read", b"/b/k", False),
+    ],
+)
+def test_what_the_signature_of_a_link_covers(path, query, signed, is_accepted) -> None:
+    value = quote(sign_v2(SECRET, b"GET\nmd5\n\n9999999999\n" + signed), safe="").encode()
+    query = b"AWSAccessKeyId=id&Expires=9999999999&Signature=" + value + query
+    request = SignedRequestParts(b"GET", path, query, {b"content-md5": b"md5"})
+    assert is_valid(request) == is_accepted

@@ -13,6 +13,10 @@ from dynamo.features.access.rules.signature_v4 import (
     EMPTY_SHA256,
     SignedRequestParts,
     presign_query,
+    read_http_date,
+    read_query_headers,
+    read_scope,
+    read_session_token,
     read_signature,
 )
 from tests.support.signing import Signer
@@ -195,9 +199,136 @@ def test_a_proxy_may_replace_the_accept_encoding_of_go_programs(signed, received
         (b"[2001:db8::1]:443", b"[2001:db8::1]", True),
         (b"store:9443", b"store", False),
         (b"store:443", b"store:9443", False),
+        (b"store:9443:443", b"store:9443", False),
         (b"store:443", b"bucket.store", False),
     ],
 )
 def test_a_proxy_may_remove_only_a_default_port(signed, received, is_accepted) -> None:
     query = presign_query(b"GET", b"/b/k", signed, "key", SECRET, NOW, 60)
     assert is_valid(SignedRequestParts(b"GET", b"/b/k", query, {b"host": received})) == is_accepted
+
+
+HOST = {b"host": b"store"}
+LINK = presign_query(b"GET", b"/b/k", b"store", "key", "never checked", NOW, 60)
+
+
+def link_line(query: bytes = LINK, fields: dict[bytes, bytes] = HOST) -> SignedRequestParts:
+    return SignedRequestParts(b"GET", b"/b/k", query, fields)
+
+
+def header_line(changes: dict[bytes, bytes | None], query: bytes = b"") -> SignedRequestParts:
+    """Return a request with a wrong signature. None removes a header."""
+    fields = {**signed(b"GET", b"/", b"", b"0" * 64).fields, **changes}
+    return SignedRequestParts(b"GET", b"/", query, {n: v for n, v in fields.items() if v})
+
+
+NO_HASH = {b"x-amz-content-sha256": None}
+
+
+@pytest.mark.parametrize(
+    ("line", "now", "code"),
+    [
+        (header_line({}, b"X-Amz-Signature=0"), NOW, "bad_signature"),
+        (header_line({b"x-amz-date": None}), NOW, "no_date"),
+        (header_line({b"x-amz-date": b"20131324T000000Z"}), NOW, "no_date"),
+        (header_line(NO_HASH | {b"content-length": b"1"}), NOW, "no_hash"),
+        (header_line(NO_HASH | {b"transfer-encoding": b"chunked"}), NOW, "no_hash"),
+        (link_line(b"X-Amz-Signature=0"), NOW, "bad_link"),
+        (link_line(b"X-Amz-Algorithm=AWS4-HMAC-SHA256"), NOW, "bad_link"),
+        (link_line(LINK.replace(b"SHA256", b"SHA1")), NOW, "bad_link"),
+        (link_line(LINK.replace(b"Expires=60", b"Expires=604801")), NOW, "bad_link"),
+        (link_line(LINK.replace(b"aws4_request", b"other")), NOW, "bad_signature"),
+        (link_line(), NOW - 901, "link_expired"),
+    ],
+)
+def test_an_incomplete_or_outdated_signature_is_rejected(line, now, code) -> None:
+    with pytest.raises(AccessDenied) as caught:
+        read_signature(line, now)
+    assert caught.value.code == code
+
+
+def test_the_host_and_each_amz_header_must_be_signed() -> None:
+    line = link_line(LINK.replace(b"Headers=host", b"Headers=range"), {b"x-amz-acl": b"private"})
+    with pytest.raises(AccessDenied, match=r"must be signed: host, x-amz-acl\."):
+        read_signature(line, NOW)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        header_line({}),
+        header_line(NO_HASH),
+        header_line(NO_HASH | {b"content-length": b"0"}),
+        header_line({b"x-amz-date": None, b"date": b"Fri, 24 May 2013 02:00:00 +0200"}),
+        header_line({b"x-amz-date": None, b"date": b"20130524T000000Z"}),
+    ],
+)
+@pytest.mark.usefixtures("_other_time_zone")
+def test_a_header_signature_is_read_at_the_largest_clock_skew(line) -> None:
+    found = read_signature(line, NOW + 900)
+    assert (found.key_id, found.signed_at) == ("AKIAIOSFODNN7EXAMPLE", NOW)
+    assert found.payload == EMPTY_SHA256
+
+
+@pytest.mark.usefixtures("_other_time_zone")
+def test_times_do_not_depend_on_the_zone_of_the_node() -> None:
+    query = presign_query(b"GET", b"/b/k", b"store", "key", SECRET, NOW + 7, 60)
+    found = read_signature(link_line(query), NOW + 7 - 900)
+    assert (found.key_id, found.signed_at) == ("key", NOW + 7)
+    for time, seconds in (("00:01:00", 60), ("01:01:00 +0100", 60), ("00:59:00 +0100", None)):
+        assert read_http_date(f"Thu, 01 Jan 1970 {time}".encode()) == seconds
+
+
+def test_only_the_holder_of_a_link_without_a_hash_could_choose_the_body() -> None:
+    with pytest.raises(AccessDenied, match="does not cover it"):
+        read_signature(link_line(), NOW).require_body_of_signer()
+    for line in (
+        link_line(fields=HOST | {b"x-amz-content-sha256": EMPTY_SHA256}),
+        header_line({b"x-amz-content-sha256": b"UNSIGNED-PAYLOAD"}),
+    ):
+        read_signature(line, NOW).require_body_of_signer()
+
+
+@pytest.mark.parametrize("name", ["X-Amz-Acl", "Range"])
+def test_only_a_link_may_have_a_signed_amz_header_in_its_query(name) -> None:
+    signer, header = Signer("key", SECRET, "store"), {name.lower(): "a b"}
+    query = signer.link("GET", "/b/k", NOW, header, {name: "a b"}).partition("?")[2].encode()
+    assert is_valid(link_line(query)) == (name != "Range")
+    assert is_valid(link_line(query, HOST | {name.lower().encode(): b" a  b"}))
+    sent = signer.headers("GET", f"/b/k?{name}=a%20b", headers=header, now=NOW)
+    fields = {n.encode(): v.encode() for n, v in sent.items() if n not in header}
+    assert not is_valid(link_line(f"{name}=a%20b".encode(), HOST | fields))
+
+
+def test_a_link_may_carry_parameters_headers_and_a_session_token() -> None:
+    parameters = [(b"X-Amz-Acl", b"a"), (b"X-Amz-Security-Token", b"t"), (b"prefix", b"p")]
+    query = presign_query(b"GET", b"/b/k", b"store", "key", SECRET, NOW, 60, parameters)
+    assert read_query_headers(query) == {b"x-amz-acl": b"a"}
+    assert read_query_headers(b"X-Amz-Acl=a") == {}
+    assert read_session_token({}, query) == b"t"
+    assert read_session_token({b"x-amz-security-token": b"h"}, query) == b"h"
+    assert read_session_token({}, LINK) == b""
+
+
+def test_the_id_of_a_key_may_have_slashes() -> None:
+    assert read_scope(b"a/b/day/region/s3/aws4_request") == ("a/b", b"day/region/s3/aws4_request")
+
+
+def test_an_escaped_slash_differs_from_a_plain_one() -> None:
+    query = Signer("key", SECRET, "store").link("GET", "/b/%2A%2Fk", NOW).partition("?")[2].encode()
+    assert is_valid(SignedRequestParts(b"GET", b"/b/*%2fk", query, HOST))
+    assert not is_valid(SignedRequestParts(b"GET", b"/b/*/k", query, HOST))
+
+
+def test_a_new_link_expires_after_its_lifetime() -> None:
+    line = link_line(presign_query(b"GET", b"/b/k", b"store", "key", SECRET, NOW, 60))
+    assert is_valid(line, now=NOW + 60)
+    with pytest.raises(AccessDenied, match="has expired"):
+        is_valid(line, now=NOW + 61)
+
+
+@pytest.mark.parametrize("host", ["", ":80", "store"])
+def test_a_missing_host_counts_as_empty(host) -> None:
+    header = {"x-amz-acl": "private"}
+    query = Signer("key", SECRET, host).link("GET", "/b/k", NOW, header, header).partition("?")[2]
+    assert is_valid(link_line(query.encode(), {})) == (host != "store")
