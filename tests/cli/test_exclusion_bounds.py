@@ -9,6 +9,7 @@ import pytest
 from dynamo.cli.copying.exclusions import Exclusions
 from dynamo.cli.copying.patterns import Folder, Pattern, Scope
 from dynamo.client.failure import Failure
+from dynamo.client.paths import StoredPath
 from tests.cli.test_patterns import check_only_source, is_excluded
 
 
@@ -92,3 +93,10 @@ def test_patterns_on_this_machine(pattern, folder, scope, path, is_match):
 
 def test_only_a_star_stands_for_subfolders():
     assert [Pattern(text).can_name_source for text in ("*/", "X/")] == [False, True]
+
+
+def test_the_refusal_names_the_first_pattern_for_the_only_source():
+    exclusions = Exclusions(["keep/", "keep"], 1)
+    assert not exclusions.covers(StoredPath("box", "keep/"), "a")
+    with pytest.raises(Failure, match="exclude keep matches nothing"):
+        exclusions.check_for_delete(())

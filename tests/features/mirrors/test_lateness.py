@@ -31,3 +31,12 @@ def test_the_first_gaps_are_kept_until_they_are_closed():
     findings.add_gaps("gfedcba")
     findings.close_gaps({"b", "z"})
     assert findings.gap_keys == ("a", "c", "d", "e")
+
+
+def test_lateness_counts_from_when_the_mirror_was_last_on_time():
+    findings = AuditFindings(on_time_ms=50_000, late_delete_ms=50_000)
+    assert not findings.is_late(125_000, KEEP_S)
+    assert not findings.record_lag(0, 60_000, KEEP_S)
+    assert not findings.has_late_delete
+    findings.late_delete_ms += 1
+    assert findings.has_late_delete
