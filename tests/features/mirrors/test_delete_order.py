@@ -9,7 +9,10 @@ from blake3 import blake3
 
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors import replicator
+from dynamo.features.mirrors.rules.configuration import MirrorRule, mirrors_of, replace_mirrors
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient
+from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.formats.versions import VERSIONING
 from tests.support.cluster import API_PORT, body_of
 from tests.support.s3 import BUCKET
 from tests.support.sites import make_sites, settle
@@ -369,3 +372,13 @@ def test_a_repair_keeps_the_last_intact_copy_of_a_renamed_file(protocol, small_p
         differences += [(each["key"], each["difference"]) for each in page["differences"]]
     assert differences == [(new_name, "failed")]
     assert there.get("a/9").body == content
+
+
+@pytest.mark.parametrize(("versioning", "since_ms"), [("", 1000), ("Enabled", 2000)])
+def test_markers_and_all_are_the_same_rule_for_deletes_without_versioning(versioning, since_ms):
+    properties = BucketProperties().with_documents(1, {VERSIONING: versioning})
+    rule = MirrorRule(id="rule", remote="far", bucket=BUCKET)
+    for now_ms, deletes in ((1000, "all"), (2000, "markers")):
+        documents = replace_mirrors(properties, [rule.with_deletes(deletes)], now_ms)
+        properties = properties.with_documents(now_ms, documents)
+    assert mirrors_of(properties)[0].deletes_since_ms == since_ms

@@ -201,8 +201,9 @@ def describe_missed_deletes(statuses: Statuses) -> str:
             "mirror keeps them."
         )
     return (
-        f"The target lagged beyond the change feed's retention for {format_buckets(statuses)}. It "
-        "receives all existing files, but may still have files that were deleted meanwhile."
+        f"The target of {format_buckets(statuses)} lagged for most of the change feed's retention, "
+        "or longer. It receives all existing files, but files that were deleted meanwhile may "
+        "still exist."
     )
 
 

@@ -7,7 +7,7 @@ bucket to a bucket on a remote, and is part of the source bucket's configuration
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from hashlib import blake2b
 from typing import Literal
 
@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from dynamo.errors import BadRequest
 from dynamo.features.feed.rules.subscriptions import REPLICATION
 from dynamo.features.mirrors.rules.last_copies import Deletes
+from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 
 MIRRORS_MAX = 20
@@ -149,6 +150,8 @@ def replace_mirrors(
         raise bad_mirror("Two mirrors have the same id, or the same prefix and target.")
     old_mirrors = mirrors_of(properties)
     old_by_route = {mirror.route: mirror for mirror in old_mirrors}
+    # Without versioning, `markers` replicates every delete too.
+    complete_modes = ("all",) if versioning_of(properties) else ("all", "markers")
     mirrors = []
     for mirror in new_mirrors:
         old_rule = old_by_route.get(mirror.route)
@@ -156,8 +159,8 @@ def replace_mirrors(
         if old_rule is not None and old_rule.is_enabled:
             new_rule = replace(new_rule, begun_ms=old_rule.begun_ms, site=old_rule.site)
         if old_rule is not None and _delete_restrictions(
-            old_rule, old_mirrors
-        ) == _delete_restrictions(mirror, new_mirrors):
+            old_rule, old_mirrors, complete_modes
+        ) == _delete_restrictions(mirror, new_mirrors, complete_modes):
             new_rule = replace(new_rule, deletes_since_ms=old_rule.deletes_since_ms)
         if old_rule is not None and mirror.resumed_ms <= old_rule.resumed_ms:
             rescan_fields = ("resumed_ms", "verified_ms", "decision", "decided_ms")
@@ -169,13 +172,13 @@ def replace_mirrors(
 
 
 def _delete_restrictions(
-    mirror: MirrorRule, mirrors: Sequence[MirrorRule]
+    mirror: MirrorRule, mirrors: Sequence[MirrorRule], complete_modes: Container[str]
 ) -> set[tuple[object, ...]]:
     """Summarize the overlapping rules that restrict this mirror's delete replication."""
     return {
         (rule.prefix, rule.deletes, _rank_rule(rule) > _rank_rule(mirror))
         for rule in mirrors
-        if rule.route[:2] == mirror.route[:2] and rule.deletes != "all"
+        if rule.route[:2] == mirror.route[:2] and rule.deletes not in complete_modes
         if rule.is_enabled or rule.route == mirror.route
         if rule.prefix.startswith(mirror.prefix) or mirror.prefix.startswith(rule.prefix)
     }
