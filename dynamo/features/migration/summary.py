@@ -87,11 +87,6 @@ def to_json(run: MigrationRun, keys: list[PlannedKey]) -> dict[str, Any]:
 
 def print_tables(run: MigrationRun, keys: list[PlannedKey]) -> None:
     is_dry_run = run.context.is_dry_run
-    titles = (
-        ("COPY", "SIZE", "UPDATE", "REMOVE")
-        if is_dry_run
-        else ("COPIED", "SIZE", "UPDATED", "REMOVED")
-    )
     rows = [
         (
             report.subject,
@@ -102,7 +97,11 @@ def print_tables(run: MigrationRun, keys: list[PlannedKey]) -> None:
         )
         for report in run.reports
     ]
-    print_table(("BUCKET", "VERSIONS", *titles, "STATUS"), rows, " ".join(("VERSIONS", *titles)))
+    print_table(
+        ("BUCKET", "VERSIONS", "COPIED", "SIZE", "UPDATED", "REMOVED", "STATUS"),
+        rows,
+        "VERSIONS COPIED SIZE UPDATED REMOVED",
+    )
     if keys:
         click.echo()
         print_table(
