@@ -6,14 +6,15 @@ from collections.abc import Collection, Mapping
 from itertools import count
 
 import attrs
+import msgspec
 
 from dynamo.errors import CallersFault, UnsupportedFeature
 from dynamo.features.access.rules import cors
-from dynamo.features.access.rules.bucket_rules import POLICY
+from dynamo.features.access.rules.bucket_rules import BLOCK, POLICY, PublicAccessBlock
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
 from dynamo.features.lifecycle import aws_format
 from dynamo.features.lifecycle.rules import LIFECYCLE, encode_rules
-from dynamo.features.migration.rules.policies import convert_minio_policy
+from dynamo.features.migration.rules.policies import convert_minio_policy, may_allow_uploads
 from dynamo.features.migration.rules.protocol import SourceSettings
 from dynamo.features.migration.rules.state import choose_settings
 from dynamo.features.object_lock.s3_operations import read_lock_config
@@ -52,7 +53,7 @@ _STORED_NAMES = {
 }
 """The settings by their names in S3. Each is validated against those before it."""
 
-_POSTPONED = (LIFECYCLE, NOTIFICATION, POLICY, WEBSITE, QUOTA)
+_POSTPONED = (LIFECYCLE, NOTIFICATION, POLICY, BLOCK, WEBSITE, QUOTA)
 """The settings that would delete, announce, publish or refuse the files of an incomplete bucket."""
 
 
@@ -105,6 +106,13 @@ class SettingsConverter:
                     values[name] = text
             except (CallersFault, UnsupportedFeature) as error:
                 self.losses.append(f"The setting {s3_name!r} stays behind. {error}")
+        policy = values.get(POLICY)
+        if self.is_minio and isinstance(policy, str) and may_allow_uploads(policy):
+            values[BLOCK] = msgspec.json.encode(PublicAccessBlock(ignore_public_acls=True)).decode()
+            self.warnings.append(
+                "The policy allows anonymous uploads, so the bucket ignores public ACLs, as in "
+                "MinIO. An upload could otherwise publish itself."
+            )
         return values
 
     def _convert_document(self, name: str, document: bytes) -> str:

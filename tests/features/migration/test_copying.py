@@ -84,7 +84,9 @@ def test_damaged_content_is_read_again_and_never_stored(plain, small_segments, s
             reply.body = b"x" + reply.body[1:]
 
     plain.minio.alter = damage
-    assert "box/a: It was not copied. Its content does not match its ETag" in plain.run(status=1)
+    assert (
+        "box/a: It was not copied. Its content does not match its ETag. Any earlier content"
+    ) in plain.run(status=1)
     assert plain.list_versions() == []
     assert plain.site.call("GET /box?uploads").texts("Upload") == []
     damage_count = 1

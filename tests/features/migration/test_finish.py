@@ -397,6 +397,19 @@ def test_a_key_that_changes_during_the_finish_is_named_and_not_added(plain, word
     assert plain.site.call("GET /box", token="gone.gone-secret").status == 403
 
 
+def test_an_anonymous_upload_cannot_publish_itself(plain):
+    drop_box = policy(statement("Allow", "box/*", Principal="*") | {"Action": "s3:PutObject"})
+    plain.minio.buckets["box"].documents["policy"] = json.dumps(drop_box).encode()
+    assert "ignores public ACLs" in plain.run("--finish")
+    assert plain.site.call("PUT /box/a", b"1", token=NOBODY, x_amz_acl="public-read").status == 200
+    assert plain.site.call("GET /box/a", token=NOBODY).status == 403
+
+
+def test_a_proxy_s_404_does_not_prove_that_a_setting_is_absent(plain):
+    plain.minio.alter = lambda line, _: Reply(404) if "encryption" in line else None
+    assert "these settings: encryption" in plain.run("--finish", status=1)
+
+
 def test_a_setting_without_content_is_not_set(plain):
     plain.minio.alter = lambda line, _: Reply(204) if "website" in line else None
     assert plain.report("--finish")["buckets"][0]["losses"] == []

@@ -20,7 +20,11 @@ from dynamo.features.backup.rules.restoring import list_histories
 from dynamo.features.migration.rules import inspection
 from dynamo.features.migration.rules.entries import SourceEntry
 from dynamo.features.migration.rules.plan import Copy, Removal, pair_files, plan_file
-from dynamo.features.migration.rules.policies import convert_minio_policy, list_reached_buckets
+from dynamo.features.migration.rules.policies import (
+    convert_minio_policy,
+    list_reached_buckets,
+    may_allow_uploads,
+)
 from dynamo.features.migration.rules.verification import ContentMismatch, ContentVerifier
 from dynamo.kernel.model.formats.metadata import DATE_META
 from dynamo.kernel.model.formats.migration import ORIGIN_META
@@ -185,6 +189,7 @@ def test_a_bucket_policy_keeps_the_effect_that_it_has_in_minio():
             {"Action": ["s3:PutObject", "s3:Del*Object"]},
             ["s3:PutObject", "s3:Del*Object", "s3:DeleteObjectVersion"],
         ),
+        ({"Action": "s3:ListBucket"}, ["s3:ListBucket", "s3:ListBucketVersions"]),
         ({"Action": "s3:Get*"}, "s3:Get*"),
         ({"Action": "s3:PutObject"}, "s3:PutObject"),
         ({"NotAction": "s3:GetObject"}, None),
@@ -199,6 +204,21 @@ def test_neither_a_key_nor_a_version_id_gets_past_a_deny(denied, expected):
         allowing | limit,
         denying | limit | ({"Action": expected} if expected else {}),
     ]
+
+
+@pytest.mark.parametrize(
+    ("effect", "actions", "expected"),
+    [
+        ("Allow", {"Action": "s3:Put*"}, True),
+        ("Allow", {"Action": ["s3:GetObject", "s3:PutObject"]}, True),
+        ("Allow", {"NotAction": "s3:GetObject"}, True),
+        ("Allow", {"Action": "s3:GetObject"}, False),
+        ("Deny", {"Action": "s3:PutObject"}, False),
+    ],
+)
+def test_a_policy_may_allow_uploads(effect, actions, expected):
+    statements = [{"Effect": "Allow", "Action": "s3:ListBucket"}, {"Effect": effect} | actions]
+    assert may_allow_uploads(json.dumps({"Statement": statements})) is expected
 
 
 def test_a_deny_of_a_named_user_leaves_the_other_statements_as_they_are():

@@ -102,7 +102,11 @@ class SourceStore:
             except SourceError as error:
                 if error.is_temporary or error.store_code == "NoSuchBucket":
                     raise
-                if error.status not in (204, 404, 405, 501):
+                # MinIO's own errors have a code, so one without it comes from a proxy.
+                is_from_proxy = (
+                    self.identity.is_minio and error.status != 204 and not error.store_code
+                )
+                if error.status not in (204, 404, 405, 501) or is_from_proxy:
                     unread_names.append(name)
             else:
                 if not _is_blank(document):

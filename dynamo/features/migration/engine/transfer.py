@@ -300,4 +300,4 @@ class VersionTransfer:
 
 def describe_loss(entry: SourceEntry, reason: str) -> str:
     subject = "It" if entry.version_id == NULL else f"The version {entry.version_id}"
-    return f"{subject} was not copied. {reason}"
+    return f"{subject} was not copied. {reason} Any earlier content that was copied stays here."

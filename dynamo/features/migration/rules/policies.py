@@ -16,6 +16,7 @@ from dynamo.features.access.rules.statements import Statement
 _PRINCIPAL_TYPE = "aws:PrincipalType"
 _ANONYMOUS = "Anonymous"
 _NAME_ONLY_ACTIONS = frozenset(("listallmybuckets", "getbucketlocation"))
+_VERSION_ACTIONS = VERSION_ACTIONS | {"ListBucket": "ListBucketVersions"}
 _WILDCARD = re.compile(r"[*?]|\$\{")
 
 
@@ -40,6 +41,24 @@ def convert_minio_policy(text: str) -> str:
     return json.dumps(policy | {"Statement": statements}) if statements else ""
 
 
+def may_allow_uploads(converted_text: str) -> bool:
+    """Return True if a valid policy may let clients upload. Conditions and denials are ignored."""
+    return any(
+        statement["Effect"] == "Allow"
+        and ("NotAction" in statement or _names_action(_list_actions(statement), "PutObject"))
+        for statement in json.loads(converted_text)["Statement"]
+    )
+
+
+def _list_actions(statement: dict[str, Any]) -> list[str]:
+    actions = statement.get("Action", [])
+    return [actions] if isinstance(actions, str) else list(actions)
+
+
+def _names_action(patterns: list[str], action: str) -> bool:
+    return any(matches_pattern(pattern.lower(), f"s3:{action.lower()}") for pattern in patterns)
+
+
 def _names_everybody(principal: Any) -> bool:
     names = principal if isinstance(principal, str) else principal["AWS"]
     return "*" in ([names] if isinstance(names, str) else names)
@@ -47,16 +66,11 @@ def _names_everybody(principal: Any) -> bool:
 
 def _deny_versions(statement: dict[str, Any]) -> dict[str, Any]:
     """Extend a Deny to the versions of its objects, for which MinIO checks the same action."""
-    actions = statement.get("Action", [])
-    actions = [actions] if isinstance(actions, str) else actions
-
-    def is_named(action: str) -> bool:
-        return any(matches_pattern(pattern.lower(), f"s3:{action.lower()}") for pattern in actions)
-
+    actions = _list_actions(statement)
     added = [
         f"s3:{versioned}"
-        for plain, versioned in VERSION_ACTIONS.items()
-        if is_named(plain) and not is_named(versioned)
+        for plain, versioned in _VERSION_ACTIONS.items()
+        if _names_action(actions, plain) and not _names_action(actions, versioned)
     ]
     is_extended = added and statement["Effect"] == "Deny"
     return statement | {"Action": [*actions, *added]} if is_extended else statement
