@@ -68,6 +68,11 @@ def test_every_listed_content_type_must_match() -> None:
         check([*CONDITIONS, TYPE], {"content-type": "image/png, text/html"})
 
 
+def test_white_space_does_not_lead_out_of_the_signed_prefix() -> None:
+    with pytest.raises(AccessDenied):
+        check([*CONDITIONS, TYPE], {"key": " 2027/a"})
+
+
 def test_policy_expires() -> None:
     with pytest.raises(AccessDenied, match="expired"):
         check([*CONDITIONS, TYPE], now=NOW + 11)

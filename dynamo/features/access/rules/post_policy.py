@@ -137,9 +137,10 @@ def _condition_holds(condition: Any, fields: Mapping[str, str]) -> bool:
         return value == operand
     if str(operator).lower() != "starts-with":
         return False
+    if name.lower() != "$content-type":
+        return value.startswith(operand)
     # Content-Type may be a list, and every item must match.
-    parts = value.split(",") if name.lower() == "$content-type" else [value]
-    return all(part.strip().startswith(operand) for part in parts)
+    return all(item.strip().startswith(operand) for item in value.split(","))
 
 
 def _is_length_range(condition: Any) -> bool:
