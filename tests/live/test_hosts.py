@@ -253,6 +253,7 @@ async def test_a_node_grows_and_shrinks_with_all_its_files(tmp_path: Path) -> No
                 return not list(host.data_dir.glob("process-*"))
 
             await until(has_shrunk, "the further directories are gone")
+            await cluster.ready("n1")  # If the handover had ended, the start has deleted them.
             await load.check("n1")
             await start_with(cluster, 3 if round_ == 1 else 1)
         assert children(host) == {}
