@@ -216,5 +216,5 @@ def test_an_import_leaves_the_root_key_of_a_migration(store: ScriptedNode) -> No
     assert is_allowed(store, "job", "GetObject", "photos/a")
     run_import(store, parts, "--root-user", "other")
     key(store, "policy", "admin", "-", input=json.dumps(OWN_FOLDER))
-    run_import(store, parts, "--root-user", "admin")
+    assert outcomes(run_import(store, parts)) == {"ann": "unchanged", "job": "updated"}
     assert not stored(store)["admin"]["disabled"]

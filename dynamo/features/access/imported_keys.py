@@ -45,8 +45,9 @@ async def import_key(
     sealed_secret = await keys.sealing.seal(key.id, keys.choose_secret(key.secret))
     user = policy.minio_user
     account = None if user == key.id else ServiceAccount(user, account_name)
+    name = account_name if account is None and account_name else key.id
     imported = StoredKey(
-        key.id, sealed_secret, expires_ms, policy=policy, created_by=author, service_account=account
+        name, sealed_secret, expires_ms, policy=policy, created_by=author, service_account=account
     )
     entry = await keys.buckets.read_latest(key_entry_name(key.id))
     if not entry.exists:

@@ -95,7 +95,7 @@ class _KeyImportJson(msgspec.Struct, forbid_unknown_fields=True):
     expires: str | None = None
 
     account_name: Annotated[str, msgspec.Meta(max_length=255)] = ""
-    """The name of a service account in MinIO."""
+    """The name of a service account in MinIO. For a user, it names a new key."""
 
 
 class _KeyDisablingJson(msgspec.Struct, forbid_unknown_fields=True):

@@ -20,10 +20,10 @@ from dynamo.features.access.commands.key_lookup import (
     warn_if_open,
 )
 from dynamo.features.access.commands.minio_export import (
+    ROOT_KEY_NAME,
     ExportedKey,
     list_external_users,
     list_keys,
-    make_root_key,
     read_export,
 )
 from dynamo.features.access.commands.service_accounts import (
@@ -161,11 +161,10 @@ def _read_export_file(file: str, root_users: list[str]) -> tuple[list[ExportedKe
 
 def _is_root(key: Json) -> bool:
     """Return True for the root key that a migration has added, or a key that owns all buckets."""
-    policy = key.get("policy") or {}
-    if policy.get("minio_user") == key["id"]:
-        return bool(policy["documents"] == make_root_key(key["id"], "").policies)
+    if key.get("imported"):
+        return bool(key["name"] == ROOT_KEY_NAME)
     owns_all = any(grant["right"] == "owner" for grant in key.get("in_all_buckets", ()))
-    return owns_all and not (key.get("imported") or key.get("policy") or key.get("disabled"))
+    return owns_all and not (key.get("policy") or key.get("disabled"))
 
 
 def describe_policies(key: ExportedKey) -> str:

@@ -19,6 +19,9 @@ from dynamo.features.access.rules.policy_conditions import PolicyError
 Json = Mapping[str, Any]
 
 FILE_BYTES_MAX = 64 * 1024 * 1024
+ROOT_KEY_NAME = "MinIO root"
+"""Identifies the root user's key, also after its policy was changed here."""
+
 _INTERNAL_CLAIMS = frozenset(
     ("accessKey", "parent", "sa-policy", "sessionPolicy", "sessionPolicy-extracted", "exp")
 )
@@ -45,7 +48,7 @@ class ExportedKey:
     """A sentence for each permission that cannot be imported."""
 
     account_name: str = ""
-    """The name of a service account. May be empty."""
+    """The name of a service account, or of the root key. May be empty."""
 
     @property
     def service_account(self) -> ServiceAccount | None:
@@ -92,7 +95,9 @@ def list_keys(export: Mapping[str, Json], root_users: Collection[str]) -> Iterat
 
 def make_root_key(name: str, secret: str) -> ExportedKey:
     """Return the key of MinIO's root user, which the export omits."""
-    return ExportedKey(name, secret, name, {"root": _wildcard_policy("Allow")})
+    return ExportedKey(
+        name, secret, name, {"root": _wildcard_policy("Allow")}, account_name=ROOT_KEY_NAME
+    )
 
 
 def _read_account(
