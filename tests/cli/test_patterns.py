@@ -149,7 +149,7 @@ def check_only_source(pattern, *names):
     "pattern",
     [
         *("keep", "keep/", "keep/*", "keep/**", "k*", "/keep", "**/keep/**", "*/keep/*"),
-        *("k[!x]*", "{keep,x}/", "docs/proj/keep", "s3://docs/proj/keep", "proj/", "proj/*.pdf"),
+        *("{keep,x}/", "docs/proj/keep", "s3://docs/proj/keep", "proj/", "proj/*.pdf"),
     ],
 )
 def test_a_delete_is_refused_if_a_pattern_names_only_its_source(pattern):
@@ -158,7 +158,7 @@ def test_a_delete_is_refused_if_a_pattern_names_only_its_source(pattern):
 
 
 @pytest.mark.parametrize(
-    "pattern", ["typo", "*.log", "*/", "*/*", "*/*.pdf", "keep/*.log", "[!ab]*", "*[^bf]", "{x,y}"]
+    "pattern", ["typo", "*.log", "*/", "*/*", "*/*.pdf", "keep/*.log", "[!ab]*", "[^ab]*", "{x,y}"]
 )
 def test_another_unused_pattern_only_causes_a_warning(pattern):
     assert len(check_only_source(pattern, "a.pdf", "b")) == 1

@@ -113,7 +113,7 @@ class Pattern:
         """True if it has the syntax of another tool, which is taken literally."""
 
         is_for_subfolders = _SUBFOLDER.match(text) or not text.strip("*/")
-        self.can_name_source = not (is_for_subfolders or _NEGATION.match(text.lstrip("*")))
+        self.can_name_source = not (is_for_subfolders or _NEGATION.search(text))
         """False for `*/`, `*/*` and `[!0-9]*`, which match a source only by accident."""
 
         self.alternatives = sorted(alternatives or {text})
