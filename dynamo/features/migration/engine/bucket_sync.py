@@ -97,7 +97,10 @@ class BucketSync:
         for warning in self.begun.warnings:
             self.report.warn(warning)
         if unread := self.settings.unread:
-            self.report.add_loss(f"The key may not read these settings: {format_names(unread)}.")
+            self.report.add_loss(
+                f"These settings could not be read: {format_names(unread)}. Check the key's "
+                "permissions, and any proxy."
+            )
         if not store.identity.is_minio and "versioning" in self.settings.documents:
             self.report.add_loss("Its old versions and delete markers stay behind.")
 
