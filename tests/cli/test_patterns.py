@@ -158,7 +158,19 @@ def test_a_delete_is_refused_if_a_pattern_names_only_its_source(pattern):
 
 
 @pytest.mark.parametrize(
-    "pattern", ["typo", "*.log", "*/", "*/*", "*/*.pdf", "keep/*.log", "[!ab]*", "**/[!ab]*", "[^ab]*", "{x,y}"]
+    "pattern",
+    [
+        "typo",
+        "*.log",
+        "*/",
+        "*/*",
+        "*/*.pdf",
+        "keep/*.log",
+        "[!ab]*",
+        "**/[!ab]*",
+        "[^ab]*",
+        "{x,y}",
+    ],
 )
 def test_another_unused_pattern_only_causes_a_warning(pattern):
     assert len(check_only_source(pattern, "a.pdf", "b")) == 1

@@ -7,7 +7,11 @@ import json
 import pytest
 
 from dynamo.features.access.rules.policy_conditions import PolicyError
-from dynamo.features.migration.rules.policies import convert_minio_policy, list_reached_buckets
+from dynamo.features.migration.rules.policies import (
+    convert_minio_policy,
+    list_reached_buckets,
+    may_allow_uploads,
+)
 from tests.features.access.policies import allow, deny, document
 
 
@@ -15,17 +19,51 @@ def text(*statements):
     return json.dumps(document(*statements))
 
 
-def denial(**tests):
+def denial(actions="GetObject GetObjectVersion", **tests):
     conditions = {"Bool": {"aws:SecureTransport": "false"}, "StringEquals": tests}
-    return deny("GetObject", "box/*", Principal="*", Condition=conditions)
+    return deny(actions, "box/*", Principal="*", Condition=conditions)
 
 
 def test_a_deny_keeps_its_conditions_and_reaches_only_anonymous_clients():
     tests = {"aws:Referer": "a"}
     limited = text(denial(**tests, **{"aws:PrincipalType": "Anonymous"}))
-    assert convert_minio_policy(text(denial(**tests))) == limited
-    with pytest.raises(PolicyError, match="could lock out"):
+    assert convert_minio_policy(text(denial("GetObject", **tests))) == limited
+    with pytest.raises(PolicyError, match="could affect keys"):
         convert_minio_policy(limited)
+
+
+@pytest.mark.parametrize(
+    ("field", "actions", "converted"),
+    [
+        ("Action", "s3:listbucket", ["s3:listbucket", "s3:ListBucketVersions"]),
+        ("Action", ["s3:Get*"], ["s3:Get*"]),
+        ("Action", "s3:PutObject", "s3:PutObject"),
+        ("NotAction", "s3:GetObject", "s3:GetObject"),
+    ],
+)
+def test_only_a_deny_is_extended_to_versions(field, actions, converted):
+    common = {"Principal": "*", "Resource": "arn:aws:s3:::box/*"}
+    limit = {"Condition": {"StringEquals": {"aws:PrincipalType": "Anonymous"}}}
+    permission = {"Effect": "Allow", "Action": "s3:GetObject", **common}
+    policy = convert_minio_policy(text(permission, {"Effect": "Deny", field: actions, **common}))
+    assert json.loads(policy)["Statement"] == [
+        permission | limit,
+        {"Effect": "Deny", field: converted, **common} | limit,
+    ]
+
+
+@pytest.mark.parametrize(
+    ("statement", "may_upload"),
+    [
+        (allow("PutObject", "box/*"), True),
+        (allow("Put*", "box/*"), True),
+        ({"Effect": "Allow", "NotAction": "s3:GetObject"}, True),
+        (allow("GetObject", "box/*"), False),
+        (deny("PutObject", "box/*"), False),
+    ],
+)
+def test_a_policy_may_allow_uploads(statement, may_upload):
+    assert may_allow_uploads(text(statement)) == may_upload
 
 
 def test_a_name_with_a_star_is_not_everybody():
