@@ -14,7 +14,7 @@ from dynamo.sim.combined.cluster import DataDirectory
 from dynamo.sim.combined.collisions import CollisionWatch, Trial
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.faults import StepRunner
-from dynamo.sim.combined.ledger import Ledger
+from dynamo.sim.combined.ledger import Ledger, SettingChange
 from dynamo.sim.combined.store_mistakes import Mistake
 from dynamo.sim.world.disk import DriveSnapshot
 from dynamo.sim.world.plan import PlannedFault
@@ -46,6 +46,9 @@ class _Snapshot:
     """The members of the whole cluster."""
 
     held_since: float | None
+
+    purges: tuple[SettingChange, ...]
+    """The purges of the bucket `deletable` that were requested before the snapshot."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -104,6 +107,7 @@ class DirectoryRunner(StepRunner):
             cluster.world.elapsed(),
             cluster.members(),
             self._held_since,
+            tuple(self._ledger.purges),
         )
         return True
 
@@ -115,10 +119,14 @@ class DirectoryRunner(StepRunner):
             return False
         snapshots = [self._snapshots[host] for host in hosts]
         held_since = self._find_common_hold(hosts)
+        # A hold delays no delete, and a purge is the delete of all files of its bucket.
+        is_purged = any(purge.is_acknowledged for each in snapshots for purge in each.purges)
         held_writes = [
             write
             for write in self._ledger.writes("stored")
-            if write.stored_at < held_since and not write.loss_excuse and not write.successor
+            if write.stored_at < held_since
+            and not (write.loss_excuse or write.successor)
+            and not (is_purged and write.file.bucket.name == "deletable")
         ]
         rng = self._step_rng(step)
         for host in hosts:
