@@ -294,13 +294,20 @@ class DurabilityChecker:
         if has_lost_parts:
             write.damaged_at = self._world.elapsed()
         # Unreferenced chunks from abandoned transfers do not count, since they expire.
-        numbers = [number, *([write.successor.number] if write.successor else ())]
+        numbers = [number, *self._list_possible_successors(write, drives)]
         if not any(inspector.is_self_sufficient(n, drives) for n in numbers):
             # A corrupt file must stay listed, until its record is lost with a disk.
             had_record = any(number in drive.writes for drive in drives_before)
             has_lost_record = had_record and not any(number in drive.writes for drive in drives)
             if not write.loss_excuse or (has_lost_record and cause == "fault"):
                 write.loss_excuse = EXCUSES[cause]
+
+    def _list_possible_successors(self, write: Write, drives: Sequence[DriveContents]) -> list[int]:
+        """Return the number of a write's successor, unless the write's record has replaced it."""
+        owners = [drive for drive in drives if write.number in drive.writes]
+        if write.successor is None or self.inspector.has_removal(write.successor.number, owners):
+            return []
+        return [write.successor.number]
 
     def _assess_removal(self, write: Write, drives: Sequence[DriveContents]) -> None:
         """Note if a fault has taken the evidence of a write's removal from the ring."""
