@@ -50,6 +50,7 @@ FOUND_BUGS = (
     1798970471,  # A member went on refusing a node that the others had admitted.
     1798990128,  # `aside restore` freed a file that one owner's tombstone then deleted.
     1798990193,  # `disk replace` gave up fragments whose records were on a missing volume.
+    1799092150,  # The operator kept a copy whose fragments a restore had destroyed.
     1799200118,  # The oracle counted a copy's chunks for a file that had lost its fragments.
     1799200193,  # It overlooked a lost record, because a restore had brought back the chunks.
     1799300098,  # An overwrite stayed hidden in a corrupt row that no owner could repair.

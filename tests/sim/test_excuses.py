@@ -14,9 +14,9 @@ from dynamo.features.erasure_coding import evidence
 from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.storage.records import purged_versions, row_keys
 from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.combined import overwrites, sizes, tolerance_check
+from dynamo.sim.combined import overwrites, remedies, sizes, tolerance_check
 from dynamo.sim.combined.ledger import WRITE_META, ClientFile, Excuse, Write
-from dynamo.sim.combined.plan import CHUNK_BYTES, DAY_S
+from dynamo.sim.combined.plan import CHUNK_BYTES, DAY_S, draw
 from dynamo.sim.combined.run import CombinedRun, make_settings
 from dynamo.sim.oracle.erasure_coding import ErasureCodingChecker
 from dynamo.sim.run import run
@@ -188,6 +188,34 @@ def test_only_a_repeated_generation_excuses_a_file_on_an_evicted_node(monkeypatc
     manual.world.run_for(20)
     assert second.number in manual.checks.read_drives()[0].writes
     assert second.return_excuse is (Excuse.DELETE_ON_LATE_DISK if is_newer else None)
+
+
+def test_the_operator_deletes_no_lost_copy_that_no_fault_explains(monkeypatch):
+    """A restore destroys the fragments of a copy. Without that cause, the run must fail."""
+    await_health = remedies.SimulatedOperator.await_health
+
+    def forget_causes(operator):
+        for write in operator.ledger.writes():
+            write.loss_excuse = None
+        return await_health(operator)
+
+    monkeypatch.setattr(remedies.SimulatedOperator, "await_health", forget_causes)
+    monkeypatch.setattr(remedies, "RECOVERY_TIMEOUT_S", remedies.STUCK_S + 30)
+    violations = run(draw(1799092150)).tally.violations
+    (message,) = (violation.message for violation in violations if violation.invariant == "I15")
+    assert "[files_lost]" in message
+
+
+def test_nothing_excuses_the_reported_loss_of_a_readable_copy(monkeypatch):
+    """Known fault: reads find the chunks of the copy's source, but rebuilds and the status do not.
+
+    A restore of two nodes leaves two fragments of a 3+1 copy, whose source is replicated.
+    """
+    monkeypatch.setattr(remedies, "RECOVERY_TIMEOUT_S", remedies.STUCK_S + 30)
+    (violation,) = run(draw(1799092117)).tally.violations
+    assert violation.invariant == "I15"
+    assert "[files_lost]" in violation.message
+    assert "'f106'" in violation.message
 
 
 def test_a_write_on_trial_may_expire():

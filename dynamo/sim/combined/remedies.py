@@ -19,7 +19,7 @@ from dynamo.kernel.model.merge_conflicts import read_conflict
 from dynamo.kernel.ring.capacity import compute_headroom
 from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME
 from dynamo.sim.combined.access_check import AccessCheck
-from dynamo.sim.combined.client import CHUNKS_MAX, FileClient
+from dynamo.sim.combined.client import CHUNKS_MAX, FileClient, list_served
 from dynamo.sim.combined.cluster import OperatedCluster
 from dynamo.sim.combined.collisions import CollisionWatch
 from dynamo.sim.combined.commands import CommandRunner
@@ -32,7 +32,7 @@ from dynamo.sim.combined.ledger import (
     existence_of,
 )
 from dynamo.sim.combined.plan import CHUNK_BYTES
-from dynamo.sim.combined.truth import DriveContents, has_content
+from dynamo.sim.combined.truth import DriveContents, has_content, is_recoverable
 from dynamo.sim.world.monitored_disk import READ_ERROR
 from dynamo.sim.world.plan import PlannedFault
 
@@ -113,7 +113,8 @@ class SimulatedOperator:
             self._follow(complaint)
             if world.elapsed() > started_at + STUCK_S:
                 # Anti-entropy copies no record of a lost file, which could replace an intact one.
-                self._follow(_quote(self._read_problems()), *self._list_lost_files())
+                lost_files = (*self._list_lost_files(), *self._list_lost_copies())
+                self._follow(_quote(self._read_problems()), *lost_files)
             world.run_for(POLL_S)
 
     def restore_set_aside(self) -> list[Write]:
@@ -345,6 +346,26 @@ class SimulatedOperator:
         ]
         for write in (*self._list_damaged_writes(), *recordless_writes):
             yield BlockingFault(write.file.key, partial(self._discard, write))
+
+    def _list_lost_copies(self) -> Iterator[BlockingFault]:
+        """Yield the files that a fault has destroyed, but whose content another file still has."""
+        drives = self.checks.read_drives()
+        for write in self.ledger.writes():
+            if (
+                write.loss_excuse
+                and is_recoverable(write.number, drives)
+                and not self.checks.inspector.is_self_sufficient(write.number, drives)
+            ):
+                pattern = rf"\[files_lost\][^[]*'{write.file.key}'"
+                yield BlockingFault(pattern, partial(self._discard_if_unreadable, write))
+
+    def _discard_if_unreadable(self, write: Write) -> bool:
+        """Delete a write unless a host serves it, in which case the report of its loss is wrong."""
+        for host in self.cluster.running_hosts():
+            response = self.cluster.world.schedule.wait(self.client.read(host, write))
+            if write in list_served(write.file, response):
+                return False
+        return self._discard(write)
 
     def _list_blocking_files(self) -> Iterator[BlockingFault]:
         yield from self._list_lost_files()
