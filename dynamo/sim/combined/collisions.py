@@ -99,9 +99,18 @@ class CollisionWatch:
         trial_hosts = self._list_trial_hosts()
         if self.trial and not trial_hosts.isdisjoint((host, other)):
             self.trial.has_consent = True
-        keeps_other = cluster.directory_of(other).is_established or host in trial_hosts
+        is_other_real = cluster.directory_of(other).is_established
+        if cluster.directory_of(host).is_established and self._has_first_buckets(host):
+            # A stand-in that was down during a merge has the cluster's lineage, but no settings.
+            is_other_real &= self._has_first_buckets(other)
+        keeps_other = is_other_real or host in trial_hosts
         consent = {"keep": other if keeps_other else host, "address": address}
         return cluster.request(host, "POST", "/v1/cluster/merge", consent).status == 202
+
+    def _has_first_buckets(self, host: str) -> bool:
+        """Return True if a host has a bucket that was created before the first step."""
+        buckets = self.cluster.world.node(host).kernel.storage.buckets.live.values()
+        return any(bucket.created_ms in self.checks.first_creations for bucket in buckets)
 
     def _list_trial_hosts(self) -> set[str]:
         """Return the running hosts of the trial machine's store, until that has merged."""

@@ -1,0 +1,39 @@
+"""The simulated operator chooses as a real one would, and the product's faults still show."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+
+from dynamo.sim.combined.plan import draw
+from dynamo.sim.run import run
+from tests.mutants.first_violation import Found, stopping_at_the_first
+from tests.mutants.patch import Edit, Mutant, applied
+from tests.support.random_seeds import self_test
+
+pytestmark = [pytest.mark.long, self_test]
+
+REPEATED_MERGE = 1799092275
+"""n1 merges with a stand-in while n2 is down, is restored from before the merge, and meets n2."""
+
+
+def list_violations(seed: int, *edits: Edit) -> set[str]:
+    """Run a seed on the edited product, until its first violation."""
+    mutant = Mutant("choice", "", (), edits)
+    with applied(mutant), suppress(Found), stopping_at_the_first() as violations:
+        run(draw(seed))
+    return {invariant for invariant, _ in violations}
+
+
+def test_a_repeated_merge_keeps_the_settings_of_the_real_cluster():
+    assert list_violations(REPEATED_MERGE) == set()
+
+
+def test_a_repeated_merge_must_keep_the_chosen_store():
+    edit = Edit(
+        "dynamo.features.merge_conflicts.consent:MergeConsentService.consent",
+        "_decide(encounter, keep)",
+        "_decide(encounter, 'n2' if encounter.remote.hello.name == 'n2' else keep)",
+    )
+    assert list_violations(REPEATED_MERGE, edit) == {"I29"}
