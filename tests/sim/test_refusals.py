@@ -119,7 +119,8 @@ def test_the_way_out_must_lose_no_file():
     edit = Edit(
         "dynamo.kernel.membership.cluster_merge:ClusterMerger.store_merge",
         "    is_remote_interim = ",
-        f"    await identity.records.submit({delete_all})\n    is_remote_interim = ",
+        f"    await identity.records.submit({delete_all}, frees_space=True)\n"
+        "    is_remote_interim = ",
     )
     violations = list_violations(SEVERAL_MISTAKES["new machines, changed seeds"], edit)
     assert {invariant for invariant, _ in violations} == {"I26"}
