@@ -114,7 +114,8 @@ class SimulatedOperator:
             if world.elapsed() > started_at + STUCK_S:
                 # Anti-entropy copies no record of a lost file, which could replace an intact one.
                 lost_files = (*self._list_lost_files(), *self._list_lost_copies())
-                self._follow(_quote(self._read_problems()), *lost_files)
+                problems = self._read_problems()
+                self._follow(_quote(problems), *lost_files, *self._list_corrupt_stores(problems))
             world.run_for(POLL_S)
 
     def restore_set_aside(self) -> list[Write]:
@@ -366,6 +367,19 @@ class SimulatedOperator:
             if write in list_served(write.file, response):
                 return False
         return self._discard(write)
+
+    def _list_corrupt_stores(self, problems: list[Any]) -> Iterator[BlockingFault]:
+        """Yield the databases whose compaction is reported to need a scrub."""
+        for problem in problems:
+            if problem["code"] == "compaction_blocked" and any(
+                step["command"].startswith("dynamo scrub") for step in problem["do"]
+            ):
+                remedy = partial(self._scrub_and_compact, host_of(problem["about"]))
+                yield BlockingFault(re.escape(problem["says"]), remedy)
+
+    def _scrub_and_compact(self, host: str) -> None:
+        for task in ("scrub", "compaction"):
+            self.cluster.request(host, "POST", f"/v1/background/{task}/hurry")
 
     def _list_blocking_files(self) -> Iterator[BlockingFault]:
         yield from self._list_lost_files()
