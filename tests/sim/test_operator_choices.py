@@ -17,6 +17,9 @@ pytestmark = [pytest.mark.long, self_test]
 REPEATED_MERGE = 1799092275
 """n1 merges with a stand-in while n2 is down, is restored from before the merge, and meets n2."""
 
+HINT_ON_FULL_DISK = 1799092251
+"""The removal of n1 waits for space on n4, which has a hint for n1 of a file that is deleted."""
+
 
 def list_violations(seed: int, *edits: Edit) -> set[str]:
     """Run a seed on the edited product, until its first violation."""
@@ -37,3 +40,16 @@ def test_a_repeated_merge_must_keep_the_chosen_store():
         "_decide(encounter, 'n2' if encounter.remote.hello.name == 'n2' else keep)",
     )
     assert list_violations(REPEATED_MERGE, edit) == {"I29"}
+
+
+def test_the_operator_does_not_wait_for_the_space_of_a_hint_for_a_lost_member():
+    assert list_violations(HINT_ON_FULL_DISK) == set()
+
+
+def test_a_hint_for_a_lost_member_must_free_its_space_after_the_change():
+    edit = Edit(
+        "dynamo.kernel.repair.hinted_handoff:HintedHandoff._can_deliver_to",
+        "is_up or has_left(self.view, target)",
+        "is_up",
+    )
+    assert list_violations(HINT_ON_FULL_DISK, edit) == {"I31"}

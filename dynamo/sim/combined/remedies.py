@@ -450,9 +450,29 @@ class SimulatedOperator:
             if self._is_receiving_copy(write, drive):
                 return False
             return not (drive.corrupt_keys or pins.evicted)  # Either may need any chunk.
+        if self._is_kept_for_lost_members(write, drive):
+            return False  # It gets no later delete, and keeps its hints until the change ends.
         layout = self.cluster.layout
         ring_drives = [other for other in self.checks.read_drives() if layout.in_ring(other.member)]
         return self.checks.inspector.has_removal(write.number, ring_drives)
+
+    def _is_kept_for_lost_members(self, write: Write, drive: DriveContents) -> bool:
+        """Return True if a member has a write only as a hint, for members that never return."""
+        node = self.cluster.world.node(drive.member)
+        storage = node.kernel.storage
+        bucket = storage.buckets.get(write.file.bucket.name)
+        if bucket is None:
+            return False
+        keys = self.checks.inspector.list_record_keys(write.number)
+        for record_id in ((bucket.bucket_id, key) for key in keys):
+            copies = storage.records.merkle_index.copies_of(bucket.bucket_id)
+            for ring in filter(None, (node.view.ring, node.view.second_ring)):
+                if drive.member in ring.owners(ring.partition(*record_id), copies):
+                    return False
+            targets = storage.records.hints.targets_of(storage.records.engine.view(), *record_id)
+            if not targets or not self.cluster.lost_members.issuperset(targets):
+                return False
+        return bool(keys)
 
     def _is_receiving_copy(self, write: Write, drive: DriveContents) -> bool:
         """Return True if a write's chunks on a drive await the record of its copy."""

@@ -109,6 +109,10 @@ class DriveInspector:
         number = int(meta.get(WRITE_META, 0))
         return self._copies.get((key, number), number)
 
+    def list_record_keys(self, number: int) -> set[bytes]:
+        """Return the keys of the records in which a write has been seen."""
+        return {key for key, _, _ in self._dots.get(number, ())}
+
     def find_version_id(self, number: int) -> str:
         """Return an id under which a write has been seen, or "" if it has none."""
         ids = {version_id_of(key.decode()) for key, _, _ in self._dots.get(number, ())}
