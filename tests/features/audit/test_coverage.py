@@ -19,6 +19,7 @@ SAFE_METHODS = {"GET", "HEAD", "OPTIONS"}
 WRITERS_WITHOUT_EDITOR = {
     "features/backup/catalog.py": "its routes use `report_recovery`",
     "features/merge_conflicts/service.py": "its route uses `report_recovery`",
+    "features/migration/buckets.py": "its routes use `report_recovery`",
     "features/bootstrap/service.py": "creates the buckets of the node's configuration",
     "features/feed/reader.py": "renews a subscription, which is no setting",
     "features/mirrors/replicator.py": "stores the progress of a mirror",

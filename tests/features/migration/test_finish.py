@@ -407,7 +407,7 @@ def test_an_anonymous_upload_cannot_publish_itself(plain):
 
 def test_a_proxy_s_404_does_not_prove_that_a_setting_is_absent(plain):
     plain.minio.alter = lambda line, _: Reply(404) if "encryption" in line else None
-    assert "these settings: encryption" in plain.run("--finish", status=1)
+    assert "could not be read: encryption" in plain.run("--finish", status=1)
 
 
 def test_a_setting_without_content_is_not_set(plain):
