@@ -370,13 +370,16 @@ class MirrorSender:
             self.audit_at = -inf  # The audit step saves the findings.
         if not self._is_late or self._is_seeking_gaps or findings.gap_keys:
             return
-        if not findings.has_late_delete and (findings.is_stopped or status.gap_ms):
-            findings.late_delete_ms = now_ms  # A stop or an expired position may hide any delete.
+        # A stop may hide any delete, and so may a full scan in place of the feed.
+        has_skipped_feed = status.gap_ms or replicator.mirror.begun_ms > findings.on_time_ms
+        if not findings.has_late_delete and (findings.is_stopped or has_skipped_feed):
+            findings.late_delete_ms = now_ms
             self.audit_at = -inf
         if status.waiting or findings.is_stopped:
             return
         if findings.has_late_delete:
-            findings.late_delete_ms = now_ms
+            if findings.late_delete_ms > replicator.mirror.verified_ms:
+                findings.late_delete_ms = now_ms
             self._is_seeking_gaps = self._wants_round = True
         else:
             findings.on_time_ms = now_ms
