@@ -112,10 +112,9 @@ def test_commands_for_users_can_be_pasted_into_zsh() -> None:
 
 
 def test_each_benchmark_is_named_by_a_page_and_has_a_quick_mode() -> None:
-    """The two exceptions are kept for work on the speed of transfers."""
     sources = {path.stem: path.read_text() for path in ROOT.glob("bench/[a-z]*.py")}
     manual = "".join(page.read_text() for page in ROOT.glob("docs/**/*.md"))
     named = set(re.findall(r"make bench NAME=(\w+)", manual)) - {"list"}
-    assert named | {"folder_jobs", "large_upload"} == sources.keys()
+    assert named == sources.keys()
     for name, source in sources.items():
         assert "add_quick(" in source or '"--quick"' in source, name
