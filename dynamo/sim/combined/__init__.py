@@ -4,6 +4,7 @@ plan         draws the features, the cluster and its buckets
 episodes     draws the steps: faults and commands
 clock_corrections adds clocks that are wrong by a day
 compactions  adds unused space in the databases, and faults during their compaction
+pauses       adds pauses of hosts, each with `transfers`
 sizes        shrinks batches, pages and journals
 cluster      the machines and their process supervisor
 folders      simulated disk lists and mount points, for `POST /v1/disks`
@@ -15,6 +16,7 @@ commands     sends the operator's commands
 mistakes     deletes too much, renews disks, and relies on a restore
 overwrites   checks the order and the date of new versions (I34)
 moves        moves and copies files beside writers, failed uploads and restored backups
+transfers    copies, completes and reads files around a pause, and deletes their sources
 bulk_deletes deletes lists of files, and resends them after a later write
 truth        reads from the drives which files can be recovered
 journal_gaps notes which deletes a purge journal has given up

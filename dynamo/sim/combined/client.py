@@ -221,11 +221,14 @@ class FileClient:
             if response.status != 200:
                 return response
             parts += f"<Part><PartNumber>{number}</PartNumber><ETag>{response.etag}</ETag></Part>"
-            await deferLater(self._cluster.reactor, self._rng.uniform(0, PART_PAUSE_MAX_S))
+            await self._pause_after_part(is_last=number == 2)
         if write.file.key.startswith(TRANSIENT_PREFIX):
             return attrs.evolve(response, status=0)  # The client abandons the upload.
         completion = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>"
         return await send("POST", upload, [], completion.encode())
+
+    async def _pause_after_part(self, *, is_last: bool) -> None:
+        await deferLater(self._cluster.reactor, self._rng.uniform(0, PART_PAUSE_MAX_S))
 
     async def _request(
         self,

@@ -108,6 +108,13 @@ class MoveClient:
             self._spawn(self._replace_upload(hosts[0], write))
         self._await_first_commit(hosts[0], writes)
 
+    async def transfer(self, write: Write, *, is_move: bool) -> None:
+        """Move or copy a reserved file to a new name in its bucket."""
+        request = _Request(write.file, self._ledger.add_file(write.file.bucket), is_move)
+        self._requests.append(request)
+        self._expect_copy(request, write)
+        await self._send(request)
+
     def check(self) -> None:
         """Check which versions are current, once the cluster is healthy."""
         for request in self._requests:

@@ -12,6 +12,7 @@ from random import Random
 from dynamo.sim.combined.clock_corrections import add_clock_correction
 from dynamo.sim.combined.compactions import add_compactions
 from dynamo.sim.combined.episodes import DISK_SIZES, EpisodeBuilder
+from dynamo.sim.combined.pauses import add_pauses
 from dynamo.sim.combined.sizes import draw_large_file_sizes, draw_sizes
 from dynamo.sim.world.plan import Plan, PlannedBucket
 
@@ -117,7 +118,7 @@ def draw(seed: int, preset: str = "") -> Plan:
         features=features,
         sizes=draw_sizes(rng) | draw_large_file_sizes(seed) if "sizes" in features else {},
     )
-    return plan if preset else add_compactions(add_clock_correction(plan))
+    return plan if preset else add_pauses(add_compactions(add_clock_correction(plan)))
 
 
 def _draw_features(rng: Random) -> tuple[str, ...]:

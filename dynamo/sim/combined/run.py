@@ -8,7 +8,15 @@ from hashlib import sha256
 from random import Random
 from typing import Any
 
-from dynamo.sim.combined import commands, diagnosis, directories, faults, mistakes, overwrites
+from dynamo.sim.combined import (
+    commands,
+    diagnosis,
+    directories,
+    faults,
+    mistakes,
+    overwrites,
+    transfers,
+)
 from dynamo.sim.combined.access_check import AccessCheck
 from dynamo.sim.combined.bulk_deletes import BulkDeleteClient
 from dynamo.sim.combined.client import FileClient, list_served
@@ -38,7 +46,10 @@ from dynamo.sim.world.world import S3_PORT, World
 INVARIANTS = ("I1", "I3", "I12", "I15", "I26", "I27", "I28", "I29", "I31", "I32", "I33")
 """The invariants that these runs test."""
 
-KINDS = (*faults.KINDS, *directories.KINDS, *commands.KINDS, *mistakes.KINDS, *overwrites.KINDS)
+KINDS = (
+    *(*faults.KINDS, *directories.KINDS, *commands.KINDS, *mistakes.KINDS),
+    *(*overwrites.KINDS, *transfers.KINDS),
+)
 
 ANNOUNCED_KINDS = frozenset((*commands.KINDS, "host_down", "disk_down", "empty_disk")).union(
     ("read_errors", "misread", "corrupt", "fill")
@@ -95,16 +106,18 @@ class CombinedRun:
         self._collisions = collisions = CollisionWatch(cluster, ledger, checks, MistakeLog(cluster))
         self._mover = MoveClient(cluster, ledger, checks, plan)
         self._deleter = BulkDeleteClient(cluster, ledger, checks, plan)
-        self._clients = client, self._mover, self._deleter
+        transfer_client = transfers.TransferClient(cluster, ledger, checks, self._mover, plan)
+        self._clients = client, self._mover, self._deleter, transfer_client
         self._commands = commands.CommandRunner(cluster, ledger)
         self._faults = faults.FaultRunner(cluster)
-        runners = {
+        runners: dict[tuple[str, ...], faults.StepRunner | transfers.TransferClient] = {
             faults.KINDS: self._faults,
             commands.KINDS: self._commands,
             directories.KINDS: directories.DirectoryRunner(cluster, ledger, checks, collisions),
             diagnosis.KINDS: diagnosis.DiagnosisRunner(self._commands, ledger, checks),
             overwrites.KINDS: overwrites.OverwriteRunner(cluster, ledger, client, checks),
             mistakes.KINDS: mistakes.MistakeRunner(cluster, ledger, client, checks),
+            transfers.KINDS: transfer_client,
         }
         self.runners = {kind: runner for kinds, runner in runners.items() for kind in kinds}
         self._final_check = FinalCheck(cluster, ledger, client, checks)
