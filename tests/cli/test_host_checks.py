@@ -211,7 +211,7 @@ def test_a_node_that_runs_at_another_address_need_not_be_started(store, monkeypa
 def test_the_health_checks_of_containers_ignore_a_proxy(store) -> None:
     text = (ROOT / "Dockerfile").read_text().replace("\\\n", "")
     image_code = json.loads(re.search("HEALTHCHECK.* CMD (.*)", text)[1])[-1]
-    guide_code = re.search('"(.*/readyz.*)"', (ROOT / "docs/MINIO.md").read_text())[1]
+    guide_code = re.search('"(.*/readyz.*)"', (ROOT / "docs/guides/minio.md").read_text())[1]
     environ = {
         "http_proxy": f"http://127.0.0.1:{free_ports(1)[0]}",
         "DYNAMO_LISTEN_API": store.url.removeprefix("http://"),

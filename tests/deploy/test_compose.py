@@ -180,7 +180,7 @@ def test_one_server_survives_the_loss_of_each_disk_in_turn(machine):
 def test_the_service_that_replaces_minio_becomes_healthy(machine):
     machine.serve_docker_api()
     (machine.folder / "compose.yaml").write_text(
-        read_blocks("docs/MINIO.md", "In a compose file")[0]
+        read_blocks("docs/guides/minio.md", "In a compose file")[0]
     )
     machine.run("docker compose up --detach")
     machine.until("podman healthcheck run $(docker compose ps --quiet minio)")

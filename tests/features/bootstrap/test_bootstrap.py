@@ -146,7 +146,7 @@ def test_a_section_that_cannot_work_is_rejected(tmp_path: Path, given: Any, says
 
 
 def test_the_compose_service_of_the_manual_is_a_valid_node(tmp_path: Path) -> None:
-    page = (ROOT / "docs/MINIO.md").read_text()
+    page = (ROOT / "docs/guides/minio.md").read_text()
     service = yaml.safe_load(page.split("```yaml")[1].split("```")[0])["services"]["minio"]
     environ = {**service["environment"], "DYNAMO_NODE_DATA_DIR": str(tmp_path)}
     environ |= {"DYNAMO_ADVERTISE_API": "minio:8001", "DYNAMO_ADVERTISE_CLUSTER": "minio:7001"}
