@@ -87,7 +87,7 @@ def test_only_the_pages_on_upgrades_name_earlier_releases() -> None:
     release = re.compile(r"(?i)\b(?:releases?|before|since|from|until|up to|dynamo)\s+0\.\d+\.0\b")
     pages = [*ROOT.glob("docs/guides/*.md"), *ROOT.glob("docs/reference/*.md")]
     names = {page.name for page in pages if release.search(page.read_text())}
-    assert names - {"upgrading.md"} == {"compatibility.md", "benchmarks.md"}
+    assert names - {"upgrading.md"} == {"compatibility.md", "earlier-releases.md", "benchmarks.md"}
 
 
 def test_the_command_reference_is_current() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 
 import pytest
@@ -13,13 +12,23 @@ from dynamo.text.releases import release_sort_key
 from tests.live.archives.packing import archive_of, read_manifest
 from tests.support.processes import ROOT
 from tests.support.releases import FIRST, RELEASES, Release
+from tools.release.checklist import (
+    check_earlier_checklists,
+    list_changelog_releases,
+    read_release_table,
+)
 
 MISSING = Release("0.0.1", "1" * 40, FIRST.protocol)
 
 
-def test_upgrades_are_tested_from_each_release_in_the_changelog() -> None:
-    named = re.findall(r"^## (\d+\.\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text(), re.M)
-    assert set() < set(named) - {__version__} <= {release.name for release in RELEASES}
+def test_upgrades_are_tested_from_each_release_in_the_manual() -> None:
+    tested = [(release.name, release.commit[:8]) for release in RELEASES if release != FIRST]
+    assert list(read_release_table(ROOT).items()) == tested
+    assert list_changelog_releases(ROOT) == [__version__, RELEASES[-1].name]
+
+
+def test_each_release_keeps_its_checklist() -> None:
+    assert list(check_earlier_checklists(ROOT)) == []
 
 
 def test_each_release_has_written_an_archive() -> None:

@@ -57,6 +57,12 @@ class Release:
         """Return a new folder in `parent` with a copy of the code, which a test may change."""
         return Path(shutil.copytree(self.code, parent / self.name))
 
+    def read_text(self, *paths: str) -> str:
+        """Return the text of all files below `paths`, also of those that `code` leaves out."""
+        self._require_commit()
+        command = [*GIT, "grep", "-h", "-I", "-e", "", self.commit, "--", *paths]
+        return subprocess.check_output(command, encoding="utf-8", errors="replace")
+
     def _require_commit(self) -> None:
         """Without the commit, skip the test and warn. In CI, where nobody reads that, fail it."""
         why = "git is not installed"

@@ -19,6 +19,7 @@ from tools.release.project import CHART, find_commit, read, read_version, run, s
 
 ARCHIVES = "tests/live/archives/files"
 COMPATIBILITY = "docs/reference/compatibility.md"
+EARLIER_RELEASES = "docs/reference/earlier-releases.md"
 EXCEPTIONS = "tests/live/differential/exceptions.toml"
 FORMAT_TESTS = "tests/kernel/wire/test_formats.py"
 RELEASES = "tests/support/releases.py"
@@ -32,9 +33,9 @@ def find_problems(root: Path, tags: Sequence[str]) -> Iterator[str]:
         yield from check_tag(root, tag)
     if tags:
         yield from check_changelog(root)
-        yield from check_compatibility_row(root, read_version(root))
         yield from check_released_numbers(root)
         yield from check_benchmarks(root)
+        yield from check_earlier_checklists(root)
         yield from check_previous_release(root)
 
 
@@ -75,14 +76,27 @@ def check_changelog(root: Path) -> Iterator[str]:
         yield f"In CHANGELOG.md, {version} has the headings {headings}. Make them {expected}."
 
 
-def check_compatibility_row(root: Path, version: str, commit: str = "") -> Iterator[str]:
-    """Check that the table of releases names the release's tag, or else its `commit`."""
+def read_release_table(root: Path) -> dict[str, str]:
+    """Return the commit of each numbered release before this one, oldest first."""
     table = read(root, COMPATIBILITY).partition("\n## Releases\n")[2].partition("\n## ")[0]
-    cell = table.partition(f"\n| {version} |")[2].partition("|")[0].strip()
-    has_commit = cell != "" and commit.startswith(cell)
-    if f"v{version}" not in cell and not has_commit:
-        row = f"| {version} | {commit[:8] or f'v{version}'} |"
-        yield f'In {COMPATIBILITY}, give the table of releases the row "{row}".'
+    rows = re.findall(r"^\| ([\d.]+) \| (\S+) \|", table, re.MULTILINE)
+    return {name: commit for name, commit in rows if name != read_version(root)}
+
+
+def list_changelog_releases(root: Path) -> list[str]:
+    """Return the releases that have a section in the changelog, newest first."""
+    return re.findall(r"^## ([\d.]+)", read(root, "CHANGELOG.md"), re.MULTILINE)
+
+
+def check_earlier_checklists(root: Path) -> Iterator[str]:
+    """Check that the changelog has two releases, and that all others have kept their checklist."""
+    recent = list_changelog_releases(root)[:2]
+    for name in list_changelog_releases(root)[2:]:
+        yield f"Move {name} from CHANGELOG.md to {EARLIER_RELEASES}. The changelog keeps two."
+    for name in read_release_table(root):
+        heading = f"## From a release before {name}"
+        if name not in recent and heading not in read(root, EARLIER_RELEASES).splitlines():
+            yield f'Put the checklist of {name} into {EARLIER_RELEASES}, under "{heading}".'
 
 
 def check_released_numbers(root: Path) -> Iterator[str]:
@@ -99,19 +113,23 @@ def check_released_numbers(root: Path) -> Iterator[str]:
 
 def check_previous_release(root: Path) -> Iterator[str]:
     """Check that the tests and the manual know the second release of the changelog."""
-    compared = re.findall(r"^## ([\d.]+)", read(root, "CHANGELOG.md"), re.MULTILINE)[1:3]
-    previous = compared[0]
+    if len(list_changelog_releases(root)) < 2:
+        yield "CHANGELOG.md lacks the previous release. Restore its section."
+        return
+    previous = list_changelog_releases(root)[1]
+    table = read_release_table(root)
     commits = dict(re.findall(r'Release\(\s*"(.+?)",\s*"(\w+)"', read(root, RELEASES)))
     tagged_commit = find_commit(root, f"v{previous}")
     if previous not in commits:
         yield f"Add {previous} with its commit to RELEASES in {RELEASES}."
     elif tagged_commit not in ("", commits[previous]):
         yield f"In {RELEASES}, give {previous} the commit of its tag, {tagged_commit}."
-    else:
-        yield from check_compatibility_row(root, previous, commits[previous])
+    elif previous not in table or not commits[previous].startswith(table[previous]):
+        row = f"| {previous} | {commits[previous][:8]} |"
+        yield f'In {COMPATIBILITY}, give the table of releases the row "{row}".'
     if not run(["git", "ls-files", f"{ARCHIVES}/{previous}.tar.xz"], root):
         yield f"{previous} has no archive. Run `make archives ARGS={previous}`, and commit it."
     tables = tomllib.loads(read(root, EXCEPTIONS)).values()
     excused = {name for table in tables for entry in table for name in entry["releases"]}
-    for name in sorted(excused - set(compared)):
+    for name in sorted(excused - set(list(table)[-2:])):
         yield f"Remove {name} from {EXCEPTIONS}. Only the last two releases are compared."

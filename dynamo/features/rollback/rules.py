@@ -104,8 +104,8 @@ SETTINGS = {
 """The settings and whole sections that each release added. Earlier ones refuse to start on them."""
 
 _NEW_ELEMENTS = (
-    "Rewrite them without the condition keys, actions and principals that the changelog lists for "
-    "0.6.0, such as s3:TlsVersion."
+    "Rewrite them without the condition keys, actions and principals that 0.6.0 added, such as "
+    "s3:TlsVersion. docs/reference/compatibility.md lists them."
 )
 _NO_CLAIMS = "Rewrite them without claims such as jwt:sub, and without roles as principals."
 _LOGOUTS = RollbackObstacle(
