@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.cli.setup.unit import quote_for_systemd
-from tests.support.scripted_node import ScriptedNode, run_command
+from tests.support.scripted_node import ScriptedNode, problem, run_command
 
 PATIENT = """
 from dynamo.cli import main
@@ -101,6 +101,18 @@ def test_files_on_this_machine_complete_a_copy(store: ScriptedNode) -> None:
     """The shell itself looks for them."""
     assert complete(store, "dynamo cp ph") == ["file,ph", "photos/"]
     assert complete(store, "dynamo cp ./ph") == ["file,./ph"]
+
+
+def test_a_missing_login_is_no_fault_of_the_configuration(store: ScriptedNode) -> None:
+    port = store.url.rpartition(":")[2]
+    listen = f"listen: {{api: '127.0.0.1:{port}', cluster: '127.0.0.1:1'}}"
+    Path("node.yaml").write_text(f"{listen}\nnode: {{name: n1}}")
+    refusal = problem(403, "no_credentials", "You need the admin token to do this.")
+    store.prepare("GET /v1/cluster", refusal)
+    result = run_command("doctor", "--conf", "node.yaml", url=store.url)
+    assert result.exit_code == 4
+    assert result.stdout.startswith("note  Only this machine was checked, not the cluster.")
+    assert "ok    node.yaml is valid." in result.stdout
 
 
 def test_the_doctor_checks_a_configuration(store: ScriptedNode) -> None:

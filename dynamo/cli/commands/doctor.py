@@ -25,7 +25,7 @@ from dynamo.cli.setup.unit import DEFAULT_CONF
 from dynamo.cli.verdict import fetch_verdict, no_problems_route_message
 from dynamo.cli_support.session import Session, with_cluster
 from dynamo.cli_support.terminal import STYLES, print_text
-from dynamo.client.failure import EXIT_NOT_FOUND, Failure
+from dynamo.client.failure import EXIT_DENIED, EXIT_NOT_FOUND, Failure
 from dynamo.client.network_errors import Unreachable
 from dynamo.client.node_client import NodeClient
 from dynamo.runtime.paths import exists
@@ -87,7 +87,12 @@ def command(session: Session, conf: str | None, rollback: bool) -> None:
                 _print_finding(finding)
     except Failure as failure:
         # The cluster's health is unknown, so exit with the status of the failed request.
-        _print_line("bad", _explain_failure(session, failure, conf, host_findings))
+        if conf is not None and failure.exit_code == EXIT_DENIED:
+            _print_line(
+                "note", f"Only this machine was checked, not the cluster. {failure.message}"
+            )
+        else:
+            _print_line("bad", _explain_failure(session, failure, conf, host_findings))
         status = failure.exit_code
     findings += host_findings
     if findings:

@@ -19,6 +19,11 @@ from dynamo.text.phrases import format_names
 
 AN_ACCESS_KEY = "an access key"
 
+_ADVICE_FOR_ADMIN = (
+    " That needs an access key. `dynamo key make NAME --owner BUCKET` creates one, and commands "
+    "take it from `dynamo login` or DYNAMO_KEY."
+)
+
 
 def denial_error(client: Principal, activity: str, credential: str = AN_ACCESS_KEY) -> AccessDenied:
     """Return the error that names a refused operation and the credential that it requires."""
@@ -28,6 +33,8 @@ def denial_error(client: Principal, activity: str, credential: str = AN_ACCESS_K
     if client.session is not None:
         name = f"temporary credentials of the {name}"
     hint = "" if credential is AN_ACCESS_KEY else f" That needs {credential}."
+    if client.kind == "admin" and not hint:
+        hint = _ADVICE_FOR_ADMIN
     person = client.session and client.session.person
     if person and (unknown_claims := person.list_unknown_claims()):
         claim_names = format_names(unknown_claims)

@@ -139,6 +139,13 @@ def test_a_file_with_the_name_of_a_folder_is_not_skipped_silently(office: Office
     assert Path("other/a").read_text() == "text"
 
 
+@pytest.mark.parametrize("line", ["ls box/ann/", "cat box/ann/a", "restore box/ann/"])
+def test_the_admin_is_told_how_to_get_access_to_files(office: Office, line: str) -> None:
+    result = office.dynamo(line, ADMIN)
+    assert result.exit_code == 4
+    assert "That needs an access key. `dynamo key make" in result.stderr
+
+
 def test_a_refused_listing_of_uploads_is_not_called_a_change(office: Office) -> None:
     office.grant("ann/", "write")
     assert "may not list these unfinished uploads" in office.dynamo("uploads ls box/ann").stderr

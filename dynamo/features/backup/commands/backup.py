@@ -62,7 +62,10 @@ def command() -> None:
 @_with_json
 @click.pass_obj
 def ls(session: Session, path: Path, as_json: bool) -> None:
-    """List the snapshots in a backup, oldest first."""
+    """List the snapshots in a backup, oldest first.
+
+    `dynamo backup restore DIR BUCKET/FILE --as NAME --dry-run` says whether they have a file.
+    """
     with open_to_read(path, read_passphrase) as repo:
         summaries = {
             time_ms: _describe_snapshot(repo, time_ms) for time_ms in require_snapshots(repo)
