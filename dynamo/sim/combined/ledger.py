@@ -26,7 +26,7 @@ class Excuse(Enum):
     DELETE_LOST = "A deleted file returns if no node has its tombstone or journal entry"
     DELETE_ON_LATE_DISK = "if a newer disk returns after the purge"
     JOURNAL_EXPIRED = "Files return whose deletes have left the purge journal."
-    KEPT_BY_OPERATOR = "or those kept with `keep_records`, include deleted ones"
+    KEPT_BY_OPERATOR = "The files that it keeps can include deleted ones."
     MAJORITY_LOST = "Settings and revocations that only they had are lost."
     OPEN_DOWNLOAD = "Owners keep the chunks of a download for five minutes if they miss its end."
     CORRUPT_ROW = "may report wrong totals and keep unused chunks until it restarts"
