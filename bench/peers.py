@@ -19,9 +19,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import ExitStack
-from pathlib import Path
-from statistics import median
 
+from bench.harness.headlines import parse_with_headlines, publish_headlines
 from bench.harness.nodes import list_down_reports
 from bench.harness.report import add_quick, format_range, format_table, make_parser, publish, say
 from bench.harness.s3_jobs import JOBS, Price
@@ -70,35 +69,20 @@ def format_prices(prices: Prices, names: Sequence[str]) -> str:
     return f"{describe_setup(names)}\n\n{table}"
 
 
-def format_headlines(prices: Prices, names: Sequence[str]) -> str:
-    """Return the table of this store's median speed as a multiple of each other's, without TLS."""
-    peers = [name for name in names if name != "ours" and not name.endswith("-tls")]
-    rows = []
-    for load, by_store in prices.items():
-        if load.endswith(", 1 client"):
-            continue  # That measures latency, not throughput.
-        elapsed_ms = {name: median(price.wall for price in by_store[name]) for name in names}
-        ratios = (elapsed_ms[name] / elapsed_ms["ours"] for name in peers)
-        rows.append([load, *(f"{ratio:.{2 if ratio < 1 else 1}f}" for ratio in ratios)])
-    return format_table(["dynamo's speed relative to", *(LABELS[name] for name in peers)], rows)
-
-
 def main() -> None:
     parser = make_parser(__doc__)
     parser.add_argument("--stores", nargs="+", choices=LABELS, default=list(LABELS))
     parser.add_argument("--jobs", nargs="+", choices=JOBS, default=list(JOBS))
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=3, help="how long each load runs")
-    parser.add_argument("--headlines", type=Path, help="put the ratios into this Markdown page")
     add_quick(parser, stores=["ours"], jobs=["small", "list-page"], rounds=1, seconds=1)
-    options = parser.parse_args()
+    options = parse_with_headlines(parser)
     if options.headlines and "ours" not in options.stores:
         parser.error("--headlines compares with the store `ours`. Add it to --stores.")
     enter_namespace(options.stores)
     prices = compare(options.stores, options.jobs, options.rounds, options.seconds)
     publish(format_prices(prices, options.stores), options.page, "peers")
-    if options.headlines:
-        publish(format_headlines(prices, options.stores), options.headlines, "headlines")
+    publish_headlines(options)
 
 
 if __name__ == "__main__":

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import random
 import re
@@ -122,7 +123,7 @@ def put_in_parts(store: Store, key: str, body: bytes) -> None:
 
     where = "uploadId=" + _element(store.ask("POST", f"{key}?uploads=")[0], "UploadId")
     with ThreadPoolExecutor(10) as pool:
-        parts = "".join(pool.map(send_part, range(1, len(body) // PART + 1)))
+        parts = "".join(pool.map(send_part, range(1, math.ceil(len(body) / PART) + 1)))
     whole = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>"
     store.ask("POST", f"{key}?{where}", whole.encode())
 

@@ -9,7 +9,12 @@ from pathlib import Path
 from tools.release.project import read_version, search
 
 PAGE = "docs/reference/benchmarks.md"
-RETAKEN = ("peers", "recovery", "scaling", "gray")
+RETAKEN = ("peers", "recovery", "scaling", "gray", "gray_requests")
+
+STALLED_ROW = "GET 4 KiB, p90 while a node stalls"
+"""The row of the README that follows from `gray_requests`. All others follow from `peers`."""
+
+NO_FIGURE = "\N{EN DASH}"
 
 Table = dict[tuple[str, str], str]
 """The cells by the labels of their row and column."""
@@ -24,12 +29,12 @@ def check_benchmarks(root: Path) -> Iterator[str]:
                 f"The table `{name}` in {PAGE} is not of {version}. "
                 f"Run the command above it, with `--page {PAGE}` in ARGS."
             )
-    times = parse_table(read_section(root, PAGE, "peers"))
+    tables = read_tables((root / PAGE).read_text())
     ratios = parse_table(read_section(root, "README.md", "headlines"))
-    if not all(is_ratio_of(ratio, times, load, store) for (load, store), ratio in ratios.items()):
+    if not all(is_ratio_of(ratio, find_times(tables, *cell)) for cell, ratio in ratios.items()):
         yield (
-            "The ratios in README.md do not follow from the table `peers`. "
-            f"Run that benchmark with `--page {PAGE} --headlines README.md` in ARGS."
+            f"The ratios in README.md do not follow from {PAGE}. "
+            f"Run `peers` and `gray` with `--page {PAGE} --headlines README.md` in ARGS."
         )
 
 
@@ -46,13 +51,31 @@ def parse_table(text: str) -> Table:
     }
 
 
-def is_ratio_of(ratio: str, times: Table, load: str, store: str) -> bool:
+def read_tables(page_text: str) -> dict[str, Table]:
+    """Return the tables from which the README's ratios follow. A missing one is empty."""
+    return {
+        name: parse_table(page_text.partition(f"<!-- {name}: begin -->")[2].partition("<!--")[0])
+        for name in ("peers", "gray_requests")
+    }
+
+
+def find_times(tables: dict[str, Table], load: str, store: str) -> tuple[str, str] | None:
+    """Return the cells of dynamo and of the store that a ratio compares, if both were measured."""
+    table = tables["peers"]
+    columns = ["dynamo, TLS" if store.endswith(", TLS") else "dynamo", store]
+    if load == STALLED_ROW:
+        table, load = tables["gray_requests"], "GET 4 KiB, 3 nodes"
+        columns = [f"{column}: stalls" for column in columns]
+    ours, theirs = (table.get((load, column), NO_FIGURE) for column in columns)
+    return None if NO_FIGURE in (ours, theirs) else (ours, theirs)
+
+
+def is_ratio_of(ratio: str, times: tuple[str, str] | None) -> bool:
     """Return whether `ratio` is the store's time divided by dynamo's, apart from rounding."""
-    if (load, store) not in times:
-        return False
+    if times is None or ratio == NO_FIGURE:
+        return times is None and ratio == NO_FIGURE
     ratio_min, ratio_max = parse_bounds(ratio)
-    ours_min, ours_max = parse_bounds(times[load, "dynamo"])
-    theirs_min, theirs_max = parse_bounds(times[load, store])
+    (ours_min, ours_max), (theirs_min, theirs_max) = map(parse_bounds, times)
     return ratio_min * ours_min <= theirs_max and theirs_min <= ratio_max * ours_max
 
 
