@@ -53,6 +53,9 @@ class MergePreview(msgspec.Struct):
     obstacle: str = ""
     """Why the two cannot merge even with consent, or ""."""
 
+    choices: list[str] = []
+    """The values of `keep` that select the store of `hosts`, and that of `other_hosts`."""
+
 
 @attrs.frozen
 class MergeConsentService:
@@ -117,6 +120,7 @@ class MergeConsentService:
             sorted(remote.store.names),
             (meeting and meeting.collisions) or describe_collisions(collisions) or _NO_SHARED_NAME,
             obstacle=_find_obstacle(encounter),
+            choices=[_name_store(local, remote), _name_store(remote, local)],
         )
         if merge is None:
             return preview
@@ -133,17 +137,21 @@ class MergeConsentService:
 
 
 def _name_store(party: Party, other: Party) -> str:
-    return min(party.store.names - other.store.names, default=party.hello.name)
+    """Return a name for which `_decide` keeps this store."""
+    return min(party.store.names - other.known_hosts, default=party.host)
 
 
 def _decide(encounter: Encounter, keep: str) -> Merge:
-    """Return the merge that keeps the store of a node. Raises `OperationRefused`."""
+    """Return the merge that keeps the store of a node. Raises `OperationRefused`.
+
+    If both stores know the name, it must be that of one of the two nodes that have met.
+    """
     local, remote = encounter
     if obstacle := _find_obstacle(encounter):
         raise OperationRefused("cannot_merge", obstacle)
-    parties = [party for party in (local, remote) if keep in party.store.names]
+    parties = [party for party in (local, remote) if keep in party.known_hosts]
     if len(parties) > 1:  # One store has run on the machines of the other.
-        parties = [party for party in parties if keep == party.hello.name]
+        parties = [party for party in parties if keep == party.host]
     if len(parties) != 1:
         raise OperationRefused(
             "ambiguous_store",

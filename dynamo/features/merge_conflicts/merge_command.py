@@ -49,6 +49,8 @@ def command(
             "",
             f"The settings and credentials of {format_names(preview['kept_hosts'])} stay.",
         ]
+        if keep not in preview["kept_hosts"]:
+            lines.append(f"{keep} runs in that store, but has not joined its ring yet.")
         lines += [f"  {effect}" for effect in preview["effects"]]
         if preview["omitted_effects"]:
             lines.append(f"  There are {preview['omitted_effects']} more changes.")
@@ -56,9 +58,12 @@ def command(
         lines += ["", f"They cannot merge. {preview['obstacle']}"]
     else:
         lines += ["", "Name the store whose settings and credentials stay:"]
-        for hosts, other_hosts in (stores, stores[::-1]):
-            host = min(set(hosts) - set(other_hosts) or hosts)
-            lines.append(f"  dynamo merge --keep {quote(host)}")
+        # Nodes before 0.13.0 send no choices.
+        choices = preview.get("choices") or [
+            min(set(hosts) - set(other_hosts) or hosts)
+            for hosts, other_hosts in (stores, stores[::-1])
+        ]
+        lines += [f"  dynamo merge --keep {quote(host)}" for host in choices]
     for line in lines:
         click.echo(escape_control_chars(line), err=session.as_json)
     if keep and not dry_run:

@@ -17,7 +17,7 @@ from dynamo.kernel.gossip.datagram_codec import BadDatagram, decode_state, encod
 from dynamo.kernel.gossip.swim.lineages import list_host_checksums
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord
 from dynamo.kernel.gossip.swim.messages import State
-from dynamo.kernel.hosts import hosts_of
+from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.interfaces import Peer
 from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.membership.identity import NodeIdentity
@@ -43,6 +43,19 @@ class Party:
     """That of its node in the meeting."""
 
     members: list[MemberRecord]
+
+    running_hosts: frozenset[str] = frozenset()
+    """The hosts that are up, including those that have yet to join its ring."""
+
+    @property
+    def host(self) -> str:
+        """The host of its node in the meeting."""
+        return host_of(self.hello.name)
+
+    @property
+    def known_hosts(self) -> frozenset[str]:
+        """All names by which an operator may mean this store."""
+        return self.store.names | self.running_hosts | {self.host}
 
     def describe(self, hellos: Sequence[NodeInfo]) -> str:
         """Return the facts by which an operator knows the store. `hellos` are its members'."""
@@ -117,4 +130,6 @@ def _make_party(table: ClusterTable, hello: NodeInfo, state: State, layout: Layo
     age_s = 0.0 if oldest_stamp == inf else hello.time - wall_ms_of(int(oldest_stamp)) / 1000
     names = frozenset(layout.hosts)
     live_names = names & {member.name for member in members if member.liveness is Liveness.ALIVE}
-    return Party(Store(table, hosts, age_s, names=names, live_names=live_names), hello, members)
+    store = Store(table, hosts, age_s, names=names, live_names=live_names)
+    running_hosts = frozenset(host_of(member.name) for member in state.members if member.is_running)
+    return Party(store, hello, members, running_hosts)

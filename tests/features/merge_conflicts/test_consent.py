@@ -2,9 +2,11 @@
 
 import json
 
+import attrs
 import pytest
 
 from dynamo.features.merge_conflicts.effects import list_effects
+from dynamo.kernel.membership.encounter import Encounter
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import (
     ADMIN,
@@ -97,6 +99,38 @@ def test_nothing_changes_before_the_operator_has_agreed(store):
     assert (unconfirmed.exit_code, "add --yes" in unconfirmed.output) == (2, True)
     assert newcomer.buckets.get("docs").properties.public == "read"
     assert "those of n1 stay: n, public" in store.succeed("merge --keep n1 --yes").output
+    store.cluster.until(store.cluster.whole, "the stores have merged")
+    assert newcomer.buckets.get("docs").properties.public is None
+
+
+def test_a_node_outside_its_ring_names_its_own_store(store, monkeypatch):
+    """n1 and n3 have yet to join the ring of n2. The other store has run on all three machines."""
+    newcomer = add_used_node(store, "n4")
+    meetings = type(store.cluster.nodes["n1"].view.meetings)
+    read_stores = meetings.read_stores
+
+    def with_ring(party, names, joining=()):
+        ring = attrs.evolve(party.store, names=frozenset(names))
+        return attrs.evolve(party, store=ring, running_hosts=party.running_hosts.union(joining))
+
+    async def read_changed_stores(*arguments):
+        parties = await read_stores(*arguments)
+        return Encounter(
+            *(
+                with_ring(party, ["n2"], joining=["n3"])
+                if party.running_hosts == {"n1"}
+                else with_ring(party, ["n1", "n2", "n3", "n4"])
+                for party in parties
+            )
+        )
+
+    monkeypatch.setattr(meetings, "read_stores", read_changed_stores)
+    assert "  dynamo merge --keep n1\n  dynamo merge --keep n4\n" in store.succeed("merge").output
+    for name in ("n2", "n3"):
+        assert "Keep either n1 or n4" in store.dynamo(f"merge --keep {name} --yes").output
+    output = store.succeed("merge --keep n1 --yes").output
+    assert "credentials of n2 stay.\nn1 runs in that store" in output
+    assert "those of n1 stay: n, public" in output
     store.cluster.until(store.cluster.whole, "the stores have merged")
     assert newcomer.buckets.get("docs").properties.public is None
 
