@@ -249,9 +249,25 @@ class FragmentReader:
         )
         await self._gather_chunks([digest], chunk_data, timeout)
         if digest not in chunk_data:
+            await self._read_shared_chunk(digest, all_members, chunk_data)
+        if digest not in chunk_data:
             # If layouts differ, a fragment may have moved between two responses.
             is_certain = not self._unresponsive and layouts == {plans.view.layout.version}
             raise (FileLost if is_certain else MissingChunks)((digest,))
+
+    async def _read_shared_chunk(
+        self, digest: bytes, names: set[str], chunk_data: dict[bytes, bytes]
+    ) -> None:
+        """Ask members for a chunk by its digest alone.
+
+        A search covers only this file's key. Another file may have the chunk, such as the source of
+        a copy.
+        """
+        self._holders[digest] = dict.fromkeys(sorted(names))
+        try:
+            await self._read_chunk(digest, chunk_data, self.context.timeout)
+        finally:
+            self._holders.pop(digest, None)  # None of them has reported the chunk.
 
     async def _query_chunk_locations(
         self, digest: bytes, names: set[str], timeout_s: float, *, awaits_suspects: bool = False

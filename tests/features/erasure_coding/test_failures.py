@@ -100,6 +100,22 @@ def test_a_lost_file_does_not_keep_the_rebuild_of_the_others_from_ending() -> No
     assert not is_checking(cluster)
 
 
+@pytest.mark.parametrize("has_source", [True, False])
+def test_lost_fragments_are_rebuilt_from_another_file_with_the_same_chunks(
+    has_source: bool,
+) -> None:
+    cluster = stored()
+    before = cluster.placed()
+    cluster.replace_disks(*[n for n in cluster.holders() if n != cluster.ranking("k")[0]][:3])
+    cluster.put(cluster.ranking("source")[0], "source", BODY if has_source else content(seed="2"))
+    cluster.work("rebuilding")
+    assert (cluster.placed() == before) == has_source
+    assert (("files_lost", "bad") in problems(cluster)) != has_source
+    if has_source:
+        cluster.delete(cluster.ranking("source")[0], "source")
+        assert cluster.read_without(cluster.holders()[-2:]) == [BODY]
+
+
 def test_a_holder_that_hangs_does_not_stop_a_rebuild() -> None:
     cluster = stored()
     empty, hanging = cluster.holders()[0], cluster.holders()[2]
