@@ -11,10 +11,12 @@ from urllib.parse import quote
 
 import pytest
 
+from dynamo.http.request import Request
 from dynamo.kernel.repair.corruption_repair import MUTUAL_WAIT_S
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import request_bytes
+from dynamo.sim.combined.remedies import UNDELETABLE
 from dynamo.sim.world.world import S3_PORT
 from tests.support.commanded_cluster import CommandedCluster
 
@@ -130,6 +132,27 @@ def test_the_named_command_ends_a_blocked_decommission(kind, damage):
     cluster.wait_for(lambda: not cluster.world.node(witness).view.layout.has_member(leaver))
     for path in OTHER_FILES * (kind != "deleted"):
         assert cluster.call_s3("GET", path) == b"text"
+
+
+def test_a_locked_version_without_a_record_is_restored_as_advised(tmp_path, monkeypatch):
+    monkeypatch.setenv("DYNAMO_BACKUP_PASSPHRASE", "p" * 20)
+    monkeypatch.setattr(Request, "is_local", lambda _: True)
+    cluster = DamagedCluster("locked")
+    version_id = cluster.send_s3("HEAD", FILE).header(b"x-amz-version-id")
+    cluster.require(f"backup make {tmp_path}")
+    cluster.corrupt_records()
+    cluster.dynamo("scrub")
+    cluster.wait_for(cluster.list_losses)
+    (loss,) = cluster.list_losses()
+    *_, restore, deletion = loss["do"]
+    assert UNDELETABLE in deletion["text"]
+    assert "dynamo rm" not in str(loss)
+    cluster.run(2 * MUTUAL_WAIT_S)
+    assert cluster.send_s3("DELETE", f"{FILE}?versionId={version_id}").status == 503
+    cluster.require(restore["command"].removeprefix("dynamo ").replace("FOLDER", str(tmp_path)))
+    cluster.wait_for(lambda: not cluster.list_losses())
+    assert cluster.call_s3("GET", f"{FILE}?versionId={version_id}") == BODY
+    assert cluster.send_s3("DELETE", f"{FILE}?versionId={version_id}").status == 403
 
 
 def test_a_lost_part_is_not_reported_as_the_intact_file_of_its_name():

@@ -93,6 +93,9 @@ class ManualRun(CombinedRun):
         self._final_check.gone_writes = [write]
         self._final_check.check_space(self._operator)
 
+    def await_health(self) -> bool:
+        return self._operator.await_health()
+
     def check_files(self) -> None:
         self._final_check.run()
 
@@ -206,16 +209,21 @@ def test_the_operator_deletes_no_lost_copy_that_no_fault_explains(monkeypatch):
     assert "[files_lost]" in message
 
 
-def test_nothing_excuses_the_reported_loss_of_a_readable_copy(monkeypatch):
-    """Known fault: reads find the chunks of the copy's source, but rebuilds and the status do not.
-
-    A restore of two nodes leaves two fragments of a 3+1 copy, whose source is replicated.
-    """
-    monkeypatch.setattr(remedies, "RECOVERY_TIMEOUT_S", remedies.STUCK_S + 30)
-    (violation,) = run(draw(1799092117)).tally.violations
-    assert violation.invariant == "I15"
-    assert "[files_lost]" in violation.message
-    assert "'f106'" in violation.message
+@pytest.mark.parametrize(("has_locks", "is_told"), [(True, True), (True, False), (False, True)])
+def test_only_object_lock_excuses_a_lost_record_that_stays(monkeypatch, has_locks, is_told):
+    monkeypatch.setattr(remedies, "RECOVERY_TIMEOUT_S", 10)
+    monkeypatch.setattr(remedies, "UNDELETABLE", "lost files" if is_told else "another advice")
+    manual = ManualRun(1, attrs.evolve(PLAIN, is_versioned=True, has_locks=has_locks))
+    write = next(
+        write
+        for write in manual.ledger.writes("stored")
+        if write.version_id and write.file.writes == [write]
+    )
+    key = write.file.key.encode() + b"\0#"
+    assert manual.drive.flip_record_bit(Random(1), lambda table, row, value: key in row)
+    manual.cluster.request("n1", "POST", "/v1/background/scrub/hurry")
+    manual.world.run_for(30)
+    assert manual.await_health() == (has_locks and is_told)
 
 
 def test_a_write_on_trial_may_expire():

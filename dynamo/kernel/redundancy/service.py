@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from dynamo.errors import DynamoError
 from dynamo.kernel.membership.membership import Membership
+from dynamo.kernel.model.formats.versions import supports_object_lock
 from dynamo.kernel.redundancy.availability import AvailabilityCache
 from dynamo.kernel.redundancy.comparison import ReplicaComparisonTracker
 from dynamo.kernel.redundancy.inventory import FINDINGS_MAX, Inventory
@@ -187,6 +188,11 @@ class RedundancyService:
                 bucket_id: retained.generation for bucket_id, retained in buckets.retained.items()
             },
             bucket_names={bucket_id: bucket.name for bucket_id, bucket in buckets.by_id.items()},
+            locked_buckets=frozenset(
+                bucket_id
+                for bucket_id, bucket in buckets.live.items()
+                if supports_object_lock(bucket.properties)
+            ),
             down=frozenset(names) - live_members,
             silent=frozenset(silent_members - older_members),
             older={m.name: not m.refill for m in view.members() if m.name in older_members}

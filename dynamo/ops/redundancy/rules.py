@@ -246,7 +246,7 @@ def _loss_problems(survey: Survey) -> Iterator[Problem]:
             f"{format_count(count, 'file')} in {kind} {bucket!r}, such as {examples}."
         )
         impact = "These files, or versions of them, cannot be read."
-        remedies = _loss_remedies(bucket, generation)
+        remedies = _loss_remedies(bucket, generation, has_locks=bucket_id in survey.locked_buckets)
         upload = next(filter(None, map(parse_upload_key, keys)), None)
         if generation is None and upload:
             remedies += (_advise_abort(bucket, *upload[:2]),)
@@ -267,7 +267,9 @@ def _advise_abort(bucket: str, key: str, upload_id: str) -> Remedy:
     )
 
 
-def _loss_remedies(bucket: str, deleted_generation: int | None) -> tuple[Remedy, ...]:
+def _loss_remedies(
+    bucket: str, deleted_generation: int | None, *, has_locks: bool
+) -> tuple[Remedy, ...]:
     if deleted_generation is not None:
         arguments = f"{quote(bucket)} --id {deleted_generation}"
         return (
@@ -279,13 +281,30 @@ def _loss_remedies(bucket: str, deleted_generation: int | None) -> tuple[Remedy,
             ),
         )
     restore_command = f"dynamo backup restore FOLDER {quote(bucket)}"
-    return (
-        Remedy("List all lost files.", f"dynamo scrub --bucket {quote(bucket)}"),
+    first_remedies = (
+        Remedy(
+            "List all lost files, and try to download each. Keep those that can be read: they are "
+            "being rebuilt from a file with the same content.",
+            f"dynamo scrub --bucket {quote(bucket)}",
+        ),
         Remedy(
             "If a disk that was removed or replaced can still be read, mount it and salvage its "
             "chunks.",
             "dynamo disk salvage NODE FOLDER",
         ),
+    )
+    if has_locks:
+        return (
+            *first_remedies,
+            Remedy("Otherwise restore a backup.", restore_command),
+            Remedy(
+                "Or delete each lost version through S3, once object lock allows it. A version "
+                "without an intact record cannot be deleted, because its lock is unknown. It is "
+                "reported until you restore it from a backup."
+            ),
+        )
+    return (
+        *first_remedies,
         Remedy("Otherwise upload the files again, or restore a backup.", restore_command),
         Remedy(
             "Or delete each lost file. If the list names a version, delete that id through S3.",

@@ -53,6 +53,8 @@ LASTING_PROBLEMS = frozenset(
 
 DAMAGE_PROBLEMS = frozenset(("files_lost", "copies_damaged", "fragments_missing"))
 
+UNDELETABLE = "without an intact record cannot be deleted"
+
 
 class BlockingFault(NamedTuple):
     """An active fault that may block a change, and its fix."""
@@ -190,15 +192,24 @@ class SimulatedOperator:
     def _find_complaint(self) -> str:
         """Return what keeps the cluster from being healthy, in its own words, or ""."""
         cluster = self.cluster
-        has_damage = bool(self._list_damaged_writes())
+        all_problems = self._read_problems()
+        has_damage = bool(self._list_damaged_writes()) or self._has_undeletable_loss(all_problems)
         tolerated_codes = LASTING_PROBLEMS | (DAMAGE_PROBLEMS if has_damage else frozenset())
-        problems = [p for p in self._read_problems() if p["code"] not in tolerated_codes]
+        problems = [p for p in all_problems if p["code"] not in tolerated_codes]
         if any(problem["severity"] != "note" for problem in problems):
             return _quote(problems)
         if not self.checks.check_redundancy_report(cluster.pick_host()) and not has_damage:
             report = cluster.get_json(cluster.pick_host(), "/v1/redundancy")
             return f"Its redundancy is {report}. {_quote(problems)}"
         return cluster.describe_unfinished_change()
+
+    def _has_undeletable_loss(self, problems: list[Any]) -> bool:
+        """Return True if object lock keeps a version without a record, and the status says so."""
+        advice = " ".join(step["text"] for problem in problems for step in problem.get("do", ()))
+        return UNDELETABLE in advice and any(
+            write.version_id and write.file.bucket.has_locks
+            for write in self._list_recordless_writes()
+        )
 
     def _follow(self, advice: str, *obstacles: BlockingFault) -> bool:
         """Apply the fixes that the advice calls for. Return True if any has succeeded."""
@@ -336,16 +347,18 @@ class SimulatedOperator:
 
         return [write for write in self.ledger.writes() if is_damaged(write.number)]
 
-    def _list_lost_files(self) -> Iterator[BlockingFault]:
+    def _list_recordless_writes(self) -> list[Write]:
         drives = self.checks.read_drives()
-        recordless_writes = [
+        return [
             write
             for write in self.ledger.writes()
             if any(write.file.key.encode() in drive.corrupt_keys for drive in drives)
             and not any(w.number in drive.writes for w in write.file.writes for drive in drives)
             and write.state != "removed"
         ]
-        for write in (*self._list_damaged_writes(), *recordless_writes):
+
+    def _list_lost_files(self) -> Iterator[BlockingFault]:
+        for write in (*self._list_damaged_writes(), *self._list_recordless_writes()):
             yield BlockingFault(write.file.key, partial(self._discard, write))
 
     def _list_lost_copies(self) -> Iterator[BlockingFault]:

@@ -77,6 +77,9 @@ class Survey:
     deleted_buckets: Mapping[bytes, int] = {}
     """The generation of each bucket in `bucket_names` that is deleted but not purged."""
 
+    locked_buckets: frozenset[bytes] = frozenset()
+    """The buckets with object lock."""
+
     down: frozenset[str] = frozenset()
     silent: frozenset[str] = frozenset()
     """Members that appear to be up but did not respond."""
