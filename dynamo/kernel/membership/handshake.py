@@ -48,6 +48,8 @@ UNREACHABLE_AFTER = 3
 """Time without a TCP response until a member is unreachable, as a multiple of the timeout."""
 BLOCKED_POLL_S = 5.0
 """Handshake interval while a member blocks a ring change, or bucket metadata is unpersisted."""
+RECOVERY_POLL_S = 30.0
+"""Handshake interval while a member recovers its data. Gossip does not tell when that ends."""
 CONCURRENCY = 64
 """Maximum concurrent handshakes, which bounds connections at startup in a large cluster."""
 
@@ -284,7 +286,9 @@ class Handshakes:
         if suspect_s > 0:
             return max(suspect_s, MIN_DELAY_S)
         is_blocked = self._buckets.uncommitted or hello.moved.blocker
-        return BLOCKED_POLL_S if is_blocked or self._peers.has_foreign_files(hello.name) else None
+        if is_blocked or self._peers.has_foreign_files(hello.name):
+            return BLOCKED_POLL_S
+        return None if hello.refill is None else RECOVERY_POLL_S
 
     def _check_compatibility(self, peer: PeerState, hello: NodeInfo) -> str:
         local_info = self.local_info
