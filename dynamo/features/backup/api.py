@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from functools import partial
 from typing import TypeVar, cast
 
 import attrs
@@ -12,6 +13,7 @@ import msgspec
 from dynamo.errors import (
     AccessDenied,
     BadRequest,
+    DynamoError,
     MissingChunks,
     NoSuchBucket,
     OperationRefused,
@@ -43,20 +45,28 @@ T = TypeVar("T")
 
 BINARY_BODY = {protocol.MEDIA_TYPE: Binary}
 _HEADERS = [(b"Content-Type", protocol.MEDIA_TYPE.encode()), (b"Cache-Control", b"no-store")]
-_RESPONSES = {200: ResponseSpec(BINARY_BODY, "A binary response for `dynamo backup`.")}
 
 
-def _describe_route(
-    *errors: type[PositionExpired] | OperationRefused, unaudited: str = ""
+def describe_binary_response(command: str) -> dict[int, ResponseSpec]:
+    return {200: ResponseSpec(BINARY_BODY, f"A binary response for `dynamo {command}`.")}
+
+
+def describe_binary_route(
+    command: str, *errors: type[DynamoError] | OperationRefused, unaudited: str = ""
 ) -> RouteDescription:
+    """Describe a route through which a subcommand of `dynamo` works on a bucket."""
     return describe(
         "Backups",
         balancing="once",
         body=BINARY_BODY,
-        responses=_RESPONSES,
+        responses=describe_binary_response(command),
         errors=(NoSuchBucket, *errors),
         unaudited=unaudited,
     )
+
+
+_RESPONSES = describe_binary_response("backup")
+_describe_route = partial(describe_binary_route, "backup")
 
 
 @attrs.define(eq=False, repr=False)

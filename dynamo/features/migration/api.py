@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import attrs
 
-from dynamo.errors import BucketExists, MigrationRunEnded, NoSuchBucket, OperationRefused
+from dynamo.errors import BucketExists, MigrationRunEnded, OperationRefused
 from dynamo.features.access.keys import AccessKeyManager
-from dynamo.features.backup.api import BINARY_BODY, check_name, encode_response, read_params
+from dynamo.features.backup.api import (
+    check_name,
+    describe_binary_response,
+    describe_binary_route,
+    encode_response,
+    read_params,
+)
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.migration.buckets import NOT_EMPTY, BucketMigrations
 from dynamo.features.migration.files import CopyWriter
@@ -14,32 +22,14 @@ from dynamo.features.migration.keys import compare_key
 from dynamo.features.migration.rules import protocol
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import (
-    FILE_WRITE,
-    READ_ONLY,
-    ResponseSpec,
-    RouteDescription,
-    describe,
-)
+from dynamo.http.route_description import FILE_WRITE, READ_ONLY, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.names import check_bucket, check_key
 from dynamo.rest.bucket_editor import BucketEditor
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 
-_RESPONSES = {200: ResponseSpec(BINARY_BODY, "A binary response for `dynamo migrate`.")}
-
-
-def _describe_route(
-    *errors: type[BucketExists] | OperationRefused, unaudited: str = ""
-) -> RouteDescription:
-    return describe(
-        "Backups",
-        balancing="once",
-        body=BINARY_BODY,
-        responses=_RESPONSES,
-        errors=(NoSuchBucket, MigrationRunEnded, *errors),
-        unaudited=unaudited,
-    )
+_RESPONSES = describe_binary_response("migrate")
+_describe_route = partial(describe_binary_route, "migrate", MigrationRunEnded)
 
 
 @attrs.define(eq=False, repr=False)
