@@ -42,6 +42,15 @@ class CheckResult(NamedTuple):
     """Advice to the user, "" if there is nothing to do."""
 
 
+class HostReport(NamedTuple):
+    """The results of all checks of a configuration file."""
+
+    findings: list[CheckResult]
+
+    node_address: str | None = None
+    """The address at which its node responds, if it does."""
+
+
 def check_clock_skew(node: str, ahead_s: float) -> CheckResult:
     """Assess the clock skew, given that the local clock is `ahead_s` seconds ahead of `node`."""
     if abs(ahead_s) < CLOCK_SKEW_MAX_S:
@@ -55,7 +64,7 @@ def check_clock_skew(node: str, ahead_s: float) -> CheckResult:
     )
 
 
-def check_configuration(session: Session, path: str) -> Iterator[CheckResult]:
+def check_configuration(session: Session, path: str) -> HostReport:
     """Check a node's configuration file, and the ports, the disk and the seeds that it names."""
     # Imported lazily to keep startup fast.
     from dynamo.cli.unseen_secrets import load_with_placeholders
@@ -63,33 +72,30 @@ def check_configuration(session: Session, path: str) -> Iterator[CheckResult]:
     from dynamo.config.machine_check import check_usable
 
     environ = add_service_variables(path, os.environ)
+    findings: list[CheckResult] = []
     try:
         config, unseen_keys = load_with_placeholders(path, environ)
         is_running = _is_running(session, config)
         if unseen_keys and not is_running:  # Nothing shows that a service has those secrets.
             config = load(path, host_name=socket.gethostname(), environ=environ)
-        yield CheckResult("ok", f"{escape_control_chars(path)} is valid.")
-        yield from (CheckResult("warn", escape_control_chars(warning)) for warning in config.doubts)
+        findings.append(CheckResult("ok", f"{escape_control_chars(path)} is valid."))
+        findings += (CheckResult("warn", escape_control_chars(text)) for text in config.doubts)
         if is_running:
-            yield CheckResult(
-                "ok", f"{escape_control_chars(config.node.name)} is running on {config.listen.api}."
-            )
-            yield from map(_describe_unseen_secret, unseen_keys)
+            name = escape_control_chars(config.node.name)
+            findings.append(CheckResult("ok", f"{name} is running on {config.listen.api}."))
+            findings += map(_describe_unseen_secret, unseen_keys)
         else:
             check_usable(config, path, environ)
-            yield CheckResult("ok", "Its ports are free.")
+            findings.append(CheckResult("ok", "Its ports are free."))
     except ConfigError as error:
-        yield CheckResult(
-            "bad",
-            escape_control_chars(str(error)),
-            "Correct the file. The node cannot start with it.",
-        )
-        return
-    yield from _check_start(config, is_running)
-    yield _check_disk(str(config.node.data_dir))
-    yield from _check_advertised_addresses(config)
-    yield from _check_certificate(config, session.timing.wall())
-    yield from _check_seeds(config)
+        advice = "Correct the file. The node cannot start with it."
+        return HostReport([*findings, CheckResult("bad", escape_control_chars(str(error)), advice)])
+    findings += _check_start(config, is_running)
+    findings.append(_check_disk(str(config.node.data_dir)))
+    findings += _check_advertised_addresses(config)
+    findings += _check_certificate(config, session.timing.wall())
+    findings += _check_seeds(config)
+    return HostReport(findings, _find_local_address(config) if is_running else None)
 
 
 def _describe_unseen_secret(key: str) -> CheckResult:
@@ -102,17 +108,8 @@ def _describe_unseen_secret(key: str) -> CheckResult:
     )
 
 
-def find_running_node(session: Session, path: str) -> str | None:
-    """Return the address at which the node of a configuration file responds, if it does."""
-    from dynamo.cli.unseen_secrets import load_with_placeholders
-    from dynamo.config import ConfigError
-
-    try:
-        config = load_with_placeholders(path, add_service_variables(path, os.environ)).config
-    except ConfigError:
-        return None  # `check_configuration` reports this.
-    if not _is_running(session, config):
-        return None
+def _find_local_address(config: Config) -> str:
+    """Return the address at which a client on this machine reaches the node."""
     address = config.listen.api
     if address.is_wildcard:
         address = address._replace(host="::1" if ":" in address.host else "127.0.0.1")

@@ -16,9 +16,9 @@ from dynamo.cli.health import (
 )
 from dynamo.cli.host_checks import (
     CheckResult,
+    HostReport,
     check_clock_skew,
     check_configuration,
-    find_running_node,
 )
 from dynamo.cli.rollback import check_rollback, has_mixed_releases
 from dynamo.cli.setup.unit import DEFAULT_CONF
@@ -60,7 +60,7 @@ def command(session: Session, conf: str | None, rollback: bool) -> None:
         click.get_current_context().exit(_print_json(session, client))
     if conf is None and exists(DEFAULT_CONF, if_unknown=False):
         conf = DEFAULT_CONF
-    host_findings = [] if conf is None else list(check_configuration(session, conf))
+    host = HostReport([]) if conf is None else check_configuration(session, conf)
     findings = []
     status = 0
     try:
@@ -92,9 +92,9 @@ def command(session: Session, conf: str | None, rollback: bool) -> None:
                 "note", f"Only this machine was checked, not the cluster. {failure.message}"
             )
         else:
-            _print_line("bad", _explain_failure(session, failure, conf, host_findings))
+            _print_line("bad", _explain_failure(session, failure, host))
         status = failure.exit_code
-    findings += host_findings
+    findings += host.findings
     if findings:
         click.echo("\nThis machine:")
     for finding in findings:
@@ -103,16 +103,14 @@ def command(session: Session, conf: str | None, rollback: bool) -> None:
     click.get_current_context().exit(max(status, exit_status(severities)))
 
 
-def _explain_failure(
-    session: Session, failure: Failure, conf: str | None, findings: list[CheckResult]
-) -> str:
+def _explain_failure(session: Session, failure: Failure, host: HostReport) -> str:
     """Point to this machine's node if it has a fault, or runs at another address."""
-    if isinstance(failure, Unreachable) and any(finding.severity == "bad" for finding in findings):
-        return f"{failure.summary} First correct the faults of this machine."
-    if conf is None or session.node or not isinstance(failure, Unreachable):
+    if not isinstance(failure, Unreachable):
         return failure.message
-    address = find_running_node(session, conf)
-    if address is None:
+    if any(finding.severity == "bad" for finding in host.findings):
+        return f"{failure.summary} First correct the faults of this machine."
+    address = host.node_address
+    if session.node or address is None:
         return failure.message
     return f"{failure.summary} The node of this machine is running. Add --node {address} to ask it."
 
