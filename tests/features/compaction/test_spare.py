@@ -12,7 +12,7 @@ import pytest
 from dynamo.errors import StorageFault
 from dynamo.features.compaction.copier import RowCopier
 from dynamo.features.multicore import directories
-from dynamo.kernel.storage.disk import lmdb_copy, spare_copies, volatile_places
+from dynamo.kernel.storage.disk import copy_permissions, lmdb_copy, spare_copies, volatile_places
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from tests.support.compaction import STORE_FILES, compact, read_all, read_directory, write
 
@@ -206,7 +206,9 @@ def test_a_group_that_cannot_be_kept_passes_its_permissions_to_no_other(engine, 
         raise PermissionError
 
     warnings = []
-    monkeypatch.setattr(lmdb_copy.log, "warn", lambda text, **fields: warnings.append(fields))
+    monkeypatch.setattr(
+        copy_permissions.log, "warn", lambda text, **fields: warnings.append(fields)
+    )
     with monkeypatch.context() as patch:
         patch.setattr(os, "chown", refuse)
         compact(engine)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import gc
 import os
 import shutil
-import stat
 import weakref
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -18,13 +17,14 @@ from functools import partial
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
-from shlex import quote
 from typing import Any, Protocol
 
 import lmdb
 
 from dynamo.errors import Corrupt, StorageFault, StorageFull
 from dynamo.kernel.storage.disk.changed_rows import ChangedKeys
+from dynamo.kernel.storage.disk.copy_permissions import copy_permissions, warn_of_lost_group
+from dynamo.kernel.storage.disk.delete_room import DeleteRoom, count_unused_bytes
 from dynamo.kernel.storage.disk.engine import COMMIT_ROOM_BYTES, TABLES, Write
 from dynamo.kernel.storage.disk.files import (
     bytes_free,
@@ -38,12 +38,9 @@ from dynamo.kernel.storage.disk.lmdb_locations import FileLocations
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, OpenFile, open_file, open_tables
 from dynamo.kernel.storage.disk.lmdb_pages import TREE_HEADER
 from dynamo.kernel.storage.disk.optional_copies import lock_copy
-from dynamo.log import make_logger
 
 FREE_BYTES_MIN = 4 << 20
 """The free space that a copy leaves on its disk."""
-
-log = make_logger()
 
 
 class FileOwner(Protocol):
@@ -88,6 +85,11 @@ class LmdbCopy:
     def _file(self) -> Path:
         return self._folder / DATA_FILE
 
+    @property
+    def _delete_room(self) -> DeleteRoom:
+        old_file_bytes = None if self._is_returning else self._home_stat.st_blocks * 512
+        return DeleteRoom(self._engine.preallocated_bytes, old_file_bytes)
+
     def create(
         self, catalog: dict[bytes, bytes], size: int, *, uses_spare: bool, is_optional: bool
     ) -> None:
@@ -108,11 +110,11 @@ class LmdbCopy:
                 sync=False,
             )
             self._dbs = open_tables(self._env)
-            self._copy_permissions()
+            copy_permissions(self._home_stat, self._file)
             if writes_in_place(str(self._folder)):  # Uploads must not take the space meanwhile.
                 preallocate_range(str(self._file), 0, size)
             if not (is_optional or uses_spare):  # Another program may fill the disk meanwhile.
-                self._allocate_for_deletes(self._file, size, FREE_BYTES_MIN)
+                self._delete_room.allocate(self._file, size, FREE_BYTES_MIN)
 
     def append(self, table: str, rows: Sequence[tuple[bytes, bytes]]) -> None:
         with self._write_transaction() as txn:
@@ -150,14 +152,12 @@ class LmdbCopy:
             raise_commit_number(str(self._file), self._engine.commit_number())
             with self._file.open("r+b") as file:
                 file_stat = os.fstat(file.fileno())
-                if _count_unused_bytes(file_stat) > 2 * self._measure_delete_room(
-                    file_stat.st_size
-                ):
+                if self._delete_room.is_exceeded(file_stat):
                     file.truncate(file_stat.st_size)  # This frees the unused preallocation.
                 if self._folder == self._locations.copy_dir:
                     upload_bytes = self._engine.reserve_bytes + COMMIT_ROOM_BYTES
                     kept_bytes = FREE_BYTES_MIN if self._lock_fd is None else upload_bytes
-                    self._allocate_for_deletes(self._file, file_stat.st_size, kept_bytes)
+                    self._delete_room.allocate(self._file, file_stat.st_size, kept_bytes)
                 os.fsync(file.fileno())
                 data = open_file(str(self._folder), self._map_bytes)
                 # If the copy was just deleted, the last line has created an empty store.
@@ -188,48 +188,10 @@ class LmdbCopy:
         """Finish a compaction, now that the space of the old file is free."""
         home_file = self._locations.home_file
         with suppress(OSError):
-            file_stat = home_file.stat()
-            self._allocate_for_deletes(home_file, file_stat.st_size, 0)
-            if file_stat.st_gid != self._home_stat.st_gid:
-                log.warn(
-                    "The new database file lacks the group {group} of the old one, to which the "
-                    "node's user does not belong. To restore it, and to keep it in future, run as "
-                    "root: chgrp {group} {file} {folder} && chmod {mode:o} {file} && chmod g+s "
-                    "{folder}",
-                    group=self._home_stat.st_gid,
-                    mode=stat.S_IMODE(self._home_stat.st_mode),
-                    file=quote(str(home_file)),
-                    folder=quote(str(home_file.parent)),
-                )
+            self._delete_room.allocate(home_file, home_file.stat().st_size, 0)
+            warn_of_lost_group(self._home_stat, home_file)
         with suppress(OSError):  # The operator has provided it for one compaction.
             self._locations.spare_dir.unlink()
-
-    def _copy_permissions(self) -> None:
-        """Give the copy the owner, group and mode of the old file, as far as this user may."""
-        home_stat = self._home_stat
-        for path in (self._folder, self._file):
-            for owner in ((-1, home_stat.st_gid), (home_stat.st_uid, -1)):
-                with suppress(OSError):
-                    os.chown(path, *owner, follow_symlinks=False)
-        mode = stat.S_IMODE(home_stat.st_mode)
-        has_group = self._file.stat().st_gid == home_stat.st_gid
-        self._file.chmod(mode if has_group else mode & ~stat.S_IRWXG)
-
-    def _measure_delete_room(self, file_bytes: int) -> int:
-        """Return the preallocation of a copy of this size. It never outgrows the old file."""
-        if self._is_returning:
-            return self._engine.preallocated_bytes
-        freed_bytes = max(self._home_stat.st_blocks * 512 - file_bytes, 0)
-        return min(freed_bytes, self._engine.preallocated_bytes)
-
-    def _allocate_for_deletes(self, file: Path, file_bytes: int, kept_bytes: int) -> None:
-        """Preallocate beyond `file_bytes`, as far as `kept_bytes` of the disk remain free."""
-        end = min(
-            file_bytes + self._measure_delete_room(file_bytes),
-            file.stat().st_blocks * 512 + bytes_free(str(file)) - kept_bytes,
-        )
-        if end > file_bytes and writes_in_place(str(file)):
-            preallocate_range(str(file), file_bytes, end - file_bytes)
 
     def _release_old_file(self) -> None:
         old_file = weakref.ref(self._old_file)
@@ -240,7 +202,7 @@ class LmdbCopy:
     @contextmanager
     def _write_transaction(self) -> Iterator[Any]:
         with self._translating_errors():
-            unused_bytes = _count_unused_bytes(self._file.stat())
+            unused_bytes = count_unused_bytes(self._file.stat())
             if unused_bytes + bytes_free(str(self._folder)) < FREE_BYTES_MIN:
                 raise StorageFull(f"The disk of {self._folder} is full.")
             with self._env.begin(write=True) as txn:
@@ -257,11 +219,6 @@ class LmdbCopy:
             raise StorageFault(
                 f"The copy cannot be written ({error}). {suggest_remedy(code).capitalize()}."
             ) from error
-
-
-def _count_unused_bytes(file_stat: os.stat_result) -> int:
-    """Return the space that is allocated beyond the end of a file."""
-    return max(file_stat.st_blocks * 512 - file_stat.st_size, 0)
 
 
 def _check_build(data_file: Path) -> None:
