@@ -10,7 +10,7 @@ from dynamo.config.schema import BootstrapConfig
 from dynamo.kernel.model.store_meeting import EARLY_S
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.world.world import World
-from tests.sim.test_store_meetings import ALL, is_ready, settings_of, start
+from tests.sim.separate_stores import ALL, is_ready, settings_of, start
 from tests.support.machine_fleet import MachineFleet
 from tests.support.s3 import ADMIN
 

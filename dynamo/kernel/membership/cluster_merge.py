@@ -49,7 +49,7 @@ each other as seeds.
    `reconcile_with`, which finds the record and keeps the versioned state.
 5. The three nodes agree on one ring. `docs` is versioned, and has the files of both clusters.
 
-tests/sim/test_store_meetings.py runs this story as "growth", in each order of starts.
+tests/sim/test_stand_ins.py runs this story as "growth", in each order of starts.
 """
 
 from __future__ import annotations
