@@ -212,6 +212,7 @@ def test_the_operator_deletes_no_lost_copy_that_no_fault_explains(monkeypatch):
 @pytest.mark.parametrize(("has_locks", "is_told"), [(True, True), (True, False), (False, True)])
 def test_only_object_lock_excuses_a_lost_record_that_stays(monkeypatch, has_locks, is_told):
     monkeypatch.setattr(remedies, "RECOVERY_TIMEOUT_S", 10)
+    # The first phrase is in the advice for any bucket.
     monkeypatch.setattr(remedies, "UNDELETABLE", "lost files" if is_told else "another advice")
     manual = ManualRun(1, attrs.evolve(PLAIN, is_versioned=True, has_locks=has_locks))
     write = next(

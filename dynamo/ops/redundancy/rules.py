@@ -283,8 +283,8 @@ def _loss_remedies(
     restore_command = f"dynamo backup restore FOLDER {quote(bucket)}"
     first_remedies = (
         Remedy(
-            "List all lost files, and try to download each. Keep those that can be read: they are "
-            "being rebuilt from a file with the same content.",
+            "List all lost files. Do not delete a file or version that you can still download, "
+            "because it may yet be rebuilt from another file with the same content.",
             f"dynamo scrub --bucket {quote(bucket)}",
         ),
         Remedy(
