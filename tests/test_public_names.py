@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import dynamo.client
+from dynamo.client.failure import Failure
 from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from tests.support.releases import FIRST, RELEASES, Release, each_release
 from tests.support.sources import ROOT
@@ -18,8 +19,6 @@ from tests.support.sources import ROOT
 PAGE = ROOT / "docs/reference/stability.md"
 MANUAL_AND_EXAMPLES = ("README.md", "docs", "examples")
 IMPORT = re.compile(r"\bfrom (dynamo(?:\.\w+)*) import (\([^)]*\)|\w+(?: as \w+)?(?:, [\w ]+)*)")
-CLICK_HOOKS = {"Failure.show"}
-"""Click called this while `Failure` was one of its exceptions. No page or example has named it."""
 
 Name = tuple[str, str]
 """A module, and a name in it."""
@@ -105,6 +104,12 @@ def test_the_client_keeps_its_methods_arguments_and_fields(release: Release) -> 
     earlier = read_client_members(release.code)
     current = read_client_members(ROOT)
     assert "data" in earlier["Client.put"]
-    assert earlier.keys() - current.keys() <= CLICK_HOOKS
+    assert earlier.keys() <= current.keys()
     for member in earlier.keys() & current.keys():
         assert set(earlier[member]) <= set(current[member]), member
+
+
+def test_a_failure_can_show_itself(capsys):
+    failure = Failure("No such file.", document=b"{}")
+    failure.show()
+    assert capsys.readouterr() == ("{}\n", failure.format_message() + "\n")

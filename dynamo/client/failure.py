@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import sys
+from typing import IO
+
 EXIT_FAILURE = 1
 EXIT_USAGE = 2
 EXIT_NOT_FOUND = 3
@@ -61,6 +64,15 @@ class Failure(Exception):
     def add_advice(self, advice: str) -> None:
         """Append a sentence to the message."""
         self.message += f" {advice}"
+
+    def format_message(self) -> str:
+        return self.message
+
+    def show(self, file: IO[str] | None = None) -> None:
+        """Print any response to standard output, and the message to `file` or standard error."""
+        if self.document:
+            sys.stdout.write(self.document.decode(errors="replace") + "\n")
+        (file or sys.stderr).write(self.message + "\n")
 
     def __str__(self) -> str:
         return self.message
