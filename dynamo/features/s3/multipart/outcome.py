@@ -149,14 +149,15 @@ class UploadFinalizer:
     ) -> None:
         """Delete a completed upload. The arguments are those of `delete_parts`.
 
-        Return once the marker is gone, because no client can see the remaining records.
+        Return once the marker is gone, because no client can see the remaining records. Until the
+        receipt exists, the claims keep an abort from succeeding.
         """
-        close_call = delete_parts_and_marker(self.coordinator, self._name, part_keys, joined_keys)
-        await gather_results([close_call, self.store_receipt(self.completion_attempt)])
+        await delete_parts_and_marker(self.coordinator, self._name, part_keys, joined_keys)
         Deferred.fromCoroutine(self._delete_leftovers())
 
     async def _delete_leftovers(self) -> None:
         with suppress(DynamoError):
+            await self.store_receipt(self.completion_attempt)
             await delete_parts(self.coordinator, self._name)
             claims = await self._find_claims()
             await gather_in_batches(self._delete(claim.key) for claim in claims)
