@@ -183,7 +183,7 @@ MUTANTS = (
         ("I12", "I9"),
         (
             Edit(
-                "dynamo.kernel.coordinator.node_scan:NodeScan.send",
+                "dynamo.kernel.coordinator.node_scan:NodeScan._require_hint_holders",
                 "if unscanned_holders:",
                 "if False:",
             ),

@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from dynamo.kernel.coordinator.replication import WRITE_HEDGE_DELAY_S
+from dynamo.kernel.quorum.hedging import WRITE_HEDGE_DELAY_S
 from dynamo.runtime.pause_detector import PAUSE_S
 from dynamo.sim.clients.http_client import HttpClient, request_bytes
 from dynamo.sim.shell import Cluster

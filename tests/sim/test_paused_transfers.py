@@ -7,7 +7,7 @@ from random import Random
 import attrs
 import pytest
 
-from dynamo.kernel.coordinator.replication import WRITE_HEDGE_DELAY_S
+from dynamo.kernel.quorum.hedging import WRITE_HEDGE_DELAY_S
 from dynamo.kernel.replica.chunk_leases import CHECK_INTERVAL_S
 from dynamo.sim.combined import sizes
 from dynamo.sim.combined.client import FileClient

@@ -11,11 +11,13 @@ from twisted.internet.task import deferLater
 from dynamo.errors import NotReady, PeerUnreachable
 from dynamo.features.conditional_writes.messages import Accept, Outbid, Prepare, Promised
 from dynamo.features.conditional_writes.rules.proposals import open_proposal
+from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkFanOut
 from dynamo.kernel.coordinator.majority import MajorityRequest
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.reads import OWNER_TIMEOUT_S
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.replication import ReplicaFanOut
+from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.model.formats.proposals import Proposal, decided_ballot
 from dynamo.kernel.model.record import EMPTY, Context, Record
 from dynamo.kernel.quorum.scatter_gather import ScatterGather
@@ -140,9 +142,13 @@ class PaxosRound:
             raise poll.errors[name]
         return poll.responses[name].record
 
-    async def decide(self, proposal: Proposal) -> dict[str, Context]:
-        """Run the accept and commit phases. Return the causal context of each acknowledging
-        node."""
+    async def decide(
+        self, proposal: Proposal, transfer: ChunkFanOut | None = None
+    ) -> dict[str, Context]:
+        """Run the accept and commit phases. Return the causal context of each acknowledging node.
+
+        An owner is asked only after the chunks that `transfer` is still sending to it.
+        """
         view = self._replication.view
         op = Accept(proposal)
 
@@ -150,13 +156,18 @@ class PaxosRound:
             owner = view.replica(name)
             if not has_chunks:
                 return owner.call(op)
-            return Deferred.fromCoroutine(store_sending_chunks(view, owner, lambda: owner.call(op)))
+            return Deferred.fromCoroutine(accept_with_chunks(owner))
+
+        async def accept_with_chunks(owner: Replica) -> PeerReply:
+            if transfer is not None:
+                await transfer.when_delivered(owner.name)
+            return await store_sending_chunks(view, owner, lambda: owner.call(op))
 
         has_chunks = bool(proposal.record.chunk_lists())
         await self._collect_votes(accept)
         acks = []
         for key, record in proposal.decision():
-            fan_out = self._write_record(key, record)
+            fan_out = self._write_record(key, record, transfer if record.chunk_lists() else None)
             await fan_out.outcome
             acks.append(fan_out.acks)
         return acks[0]
@@ -172,7 +183,9 @@ class PaxosRound:
             raise RoundLost(votes.outbid.ballot)
         self._voters = dict(votes.responses)
 
-    def _write_record(self, key: bytes, record: Record) -> ReplicaFanOut:
+    def _write_record(
+        self, key: bytes, record: Record, transfer: ChunkFanOut | None
+    ) -> ReplicaFanOut:
         """Write a record to its current owners, requiring a majority."""
         record_id = (self.blank_proposal.bucket_id, key)
         quorum = self.quorum
@@ -181,5 +194,6 @@ class PaxosRound:
         if quorum.w < majority_size:  # The ring has grown since the request began.
             quorum = attrs.evolve(quorum, w=majority_size)
         fan_out = ReplicaFanOut(self._replication, record_id, quorum, preference, self.epoch)
+        fan_out.transfer = transfer
         fan_out.start(record)
         return fan_out

@@ -323,7 +323,7 @@ class ConditionalWriter:
         if not pending.may_have_proposal:
             pending.start_stamp = stamp - 1
         pending.has_proposed = True
-        acks = await round_.decide(proposal)
+        acks = await round_.decide(proposal, pending.request.transfer)
         return self._make_result(pending, proposal.record, acks, proposal.version_id)
 
     async def _earlier_result(

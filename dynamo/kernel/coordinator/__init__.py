@@ -5,6 +5,7 @@
 - `replicas`: quorum access to records, by `writes`, `replication`, `reads`, `read_repair`, `scans`
 - `replica_selector`, `replica_lag`, `issuer_affinity`: which replicas a request uses first
 - `listing`, `skipping_scan`: the pages of a listing, and skipping deleted keys
+- `scan_hedging`: lets a scan do without a slow host
 - `lost_files`: which listed files have lost their content
 - `file_scan`: skipping the deleted versions of one file
 - `default_lock`: makes a default retention follow a version's date

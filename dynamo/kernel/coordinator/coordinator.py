@@ -125,7 +125,7 @@ class Coordinator(BucketOperations):
             )
             # A plain last-write-wins write overlaps this wait with its timestamp read.
             if conditional is not None or not quorum.keeps_latest:
-                await body.wait_until_stored(leaves_stragglers=conditional is None)
+                await body.wait_until_stored(leaves_stragglers=True)
             if has_quota and length is None:
                 await self._require_capacity(bucket, request, draft.size)
             bucket = self.replicas.refresh_bucket(bucket)  # The bucket or ring may have changed.
@@ -317,8 +317,9 @@ class Coordinator(BucketOperations):
         conditional: ConditionalRequest | None,
     ) -> Awaitable[WriteResult]:
         if conditional is not None:
-            if request.default_lock is not None:
-                conditional = conditional._replace(default_lock=request.default_lock)
+            conditional = conditional._replace(
+                default_lock=request.default_lock, transfer=request.transfer
+            )
             return run_shielded(self._conditional_writer.write(conditional, request.draft))
         return self.files_of(bucket, key).write(bucket, key, request)
 

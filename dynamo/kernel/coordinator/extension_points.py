@@ -11,6 +11,7 @@ from typing import NamedTuple, Protocol, TypeVar
 import attrs
 
 from dynamo.errors import UnsupportedFeature
+from dynamo.kernel.coordinator.bodies.chunk_fan_out import ChunkFanOut
 from dynamo.kernel.coordinator.bodies.downloads import ChunkOrigin
 from dynamo.kernel.coordinator.default_lock import DefaultLock
 from dynamo.kernel.coordinator.listing import PageQuery
@@ -71,6 +72,8 @@ class ConditionalRequest(NamedTuple):
     author: str = ""
     """The encoded author of a delete. For a write, the author is in the new version."""
     default_lock: DefaultLock | None = None
+    transfer: ChunkFanOut | None = None
+    """The replication of the new version's chunks, which a quorum has stored."""
 
 
 class ConditionalWrites(Protocol):

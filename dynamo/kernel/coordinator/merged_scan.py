@@ -14,16 +14,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from itertools import chain, takewhile
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import attrs
-from twisted.internet.defer import Deferred, DeferredList, FirstError, gatherResults
+from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from dynamo.errors import QuorumNotMet
 from dynamo.kernel.coordinator.node_scan import Entries, NodeScan, count_through
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
+from dynamo.kernel.coordinator.scan_hedging import ScanHedger
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.folders import AFTER_ALL
 from dynamo.kernel.model.record import EMPTY, UNREADABLE, Record
@@ -39,8 +40,6 @@ SAMPLE_KEYS = 2
 """Keys sampled after each further request: enough for a file's null version and its newest one."""
 SAMPLE_KEYS_AFTER_STALE = 1024
 """Keys sampled after a sample has shown a stale owner."""
-
-T = TypeVar("T")
 
 
 class ScanObserver(Protocol):
@@ -68,6 +67,7 @@ class MergedScan:
     """Performs a quorum read of a key whose record is corrupt on a scanned node."""
 
     observer: ScanObserver
+    hedger: ScanHedger
 
     copies: list[tuple[bytes, Record, dict[str, Record]]] | None = None
     """If set, collects (key, merged record, record by node) for every key scanned."""
@@ -106,7 +106,7 @@ class MergedScan:
             while drained_scans := [s for s in self.scans if s.unfetched and not s.entries]:
                 if self._runs:
                     self._prepare_further_request()
-                for corrupt_keys in await _run_on_all(drained_scans, NodeScan.fetch):
+                for corrupt_keys in await self.hedger.run_on_all(drained_scans, NodeScan.fetch):
                     self._disputed_keys.update(corrupt_keys)
             self._take_batch()
             if not self._batch:
@@ -242,18 +242,4 @@ class MergedScan:
     ) -> list[peer_messages.DeadRangeReply]:
         """Send a request to all scanned nodes. If one fails, the scan restarts without it."""
         self._prepare_further_request()
-        return await _run_on_all(self.scans, lambda scan: scan.send(op, is_long=True))
-
-
-async def _run_on_all(
-    scans: Sequence[NodeScan], request: Callable[[NodeScan], Coroutine[Any, Any, T]]
-) -> list[T]:
-    """Run a request on several nodes concurrently, and raise the first error."""
-    if len(scans) == 1:
-        return [await request(scans[0])]
-    try:
-        peers_first = sorted(scans, key=lambda scan: scan.is_local)
-        requests = [Deferred.fromCoroutine(request(scan)) for scan in peers_first]
-        return await gatherResults(requests, consumeErrors=True)
-    except FirstError as error:
-        error.subFailure.raiseException()
+        return await self.hedger.run_on_all(self.scans, lambda scan: scan.send(op, is_long=True))

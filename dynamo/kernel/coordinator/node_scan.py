@@ -83,6 +83,8 @@ class NodeScan:
     unfetched: deque[tuple[peer_messages.Scan, Entries]]
     """Pending requests, each paired with the already fetched entries that follow its range."""
     _timeout: float
+    first_exchange: tuple[peer_messages.Scan, peer_messages.ScanReply] | None = None
+    """The node's first request and its reply, which a hedge need not repeat."""
     _has_fetched: bool = False
     entries: Entries = attrs.field(factory=list)
     corrupt_keys: set[bytes] = attrs.field(factory=set)
@@ -106,13 +108,24 @@ class NodeScan:
         """Fetch the next keys, and return the corrupt ones. Raises as `send` does."""
         if self._has_fetched:
             await yield_to_reactor(self._clock)
+            op = self.unfetched[0][0]
+            reply = await self.send(op, is_long=op.page > 0)
+        else:
+            reply = await self.prefetch()
         self._has_fetched = True
         op, following_entries = self.unfetched.popleft()
-        reply = await self.send(op, is_long=op.page > 0)
         self.corrupt_keys.update(reply.corrupt)
         self.lost_keys.update(reply.lost)
         self._buffer_reply(op, reply, following_entries)
         return reply.corrupt
+
+    async def prefetch(self) -> peer_messages.ScanReply:
+        """Return the reply for the first `fetch`, which is requested once. Raises like `send`."""
+        op = self.unfetched[0][0]
+        if self.first_exchange is None or self.first_exchange[0] != op:
+            self.first_exchange = op, await self.send(op, is_long=op.page > 0)
+            return self.first_exchange[1]
+        return self._require_hint_holders(self.first_exchange[1])
 
     async def send(self, op: PeerRequest[Reply], *, is_long: bool) -> Reply:
         """Send a request to the node. Raises `NodeUnusable` or `HintsPending`."""
@@ -124,6 +137,9 @@ class NodeScan:
             reply = await deferred.addTimeout(self._timeout, self._clock)
         except (DynamoError, TimeoutError) as error:
             raise NodeUnusable(self.node, isinstance(error, TimeoutError)) from None
+        return self._require_hint_holders(reply)
+
+    def _require_hint_holders(self, reply: Reply) -> Reply:
         unscanned_holders = frozenset(reply.awaiting) - (self.nodes or frozenset(reply.awaiting))
         if unscanned_holders:
             long_down = reply.long_down if isinstance(reply, peer_messages.ScanReply) else ()

@@ -22,11 +22,12 @@ from twisted.python.failure import Failure
 from dynamo.errors import Corrupt, NotReady, PeerUnreachable, QuorumNotMet
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.replica_lag import LaggingHosts
-from dynamo.kernel.coordinator.replication import WRITE_HEDGE_DELAY_S, ReplicationContext
+from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.chunk_spans import is_huge
 from dynamo.kernel.model.record import EMPTY, Record, RecordId, Version
 from dynamo.kernel.quorum.counting import NO_NODES, ReadTally, Verdict
+from dynamo.kernel.quorum.hedging import WRITE_HEDGE_DELAY_S
 from dynamo.kernel.quorum.retry_budget import INTERVAL_MIN_S
 from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.kernel.replica.read_dependencies import may_be_up

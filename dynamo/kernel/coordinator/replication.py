@@ -35,7 +35,7 @@ from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.model.record import EMPTY, Context, Record, RecordId
 from dynamo.kernel.quorum.barriers import WorkInFlight
 from dynamo.kernel.quorum.counting import WriteTally
-from dynamo.kernel.quorum.hedging import JITTER_S, HedgeTimer, overdue_after_s
+from dynamo.kernel.quorum.hedging import JITTER_S, WRITE_HEDGE_DELAY_S, HedgeTimer, overdue_after_s
 from dynamo.kernel.quorum.latency import DELAY_MAX_S, DISK_COST, LOOKUP_COST
 from dynamo.kernel.quorum.retry_budget import RetryBudget
 from dynamo.kernel.quorum.scatter_gather import HedgedRequest, ScatterGather
@@ -46,9 +46,6 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.message import PeerRequest, Reply
 from dynamo.kernel.wire.peer_messages import Merge, MergeReply
 from dynamo.log import make_logger
-
-WRITE_HEDGE_DELAY_S = 0.15
-"""Minimum delay of a hedge that costs more than a read: a sync, a transfer or a sibling."""
 
 FALLBACK_AFTER_S = 0.3
 """Minimum seconds to wait for an owner before also sending the record to a fallback."""
@@ -74,6 +71,7 @@ class ReplicationContext:
     selector: ReplicaSelector = attrs.field(init=False)
     lag: LagTracker = attrs.field(init=False)
     read_timer: HedgeTimer = attrs.field(init=False)
+    scan_timer: HedgeTimer = attrs.field(init=False)
     write_timer: HedgeTimer = attrs.field(init=False)
     fallback_timer: HedgeTimer = attrs.field(init=False)
     retry_budget: RetryBudget = attrs.field(init=False)
@@ -83,6 +81,7 @@ class ReplicationContext:
         self.selector = ReplicaSelector(self.view, self.clock)
         self.lag = LagTracker(self.view, self.clock, self.stamps, self.records.hints)
         self.read_timer = HedgeTimer(self.clock, JITTER_S, self.selector)
+        self.scan_timer = HedgeTimer(self.clock, JITTER_S, self.selector, DISK_COST, self.view)
         self.write_timer = HedgeTimer(self.clock, WRITE_HEDGE_DELAY_S, self.selector, DISK_COST)
         self.fallback_timer = HedgeTimer(
             self.clock, FALLBACK_AFTER_S, self.selector, DISK_COST, self.view

@@ -5,7 +5,7 @@ so a key is listed if a read would find it. A node that still awaits hints count
 the nodes that store them.
 
 Hosts that lag or are slow are left out if the other owners suffice. A scan that discovers a backlog
-restarts without that host.
+restarts without that host, and so does one whose hedge wins (`scan_hedging`).
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from dynamo.kernel.coordinator.node_scan import HintsPending, NodeScan, NodeUnus
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.reads import ReadCoordinator
 from dynamo.kernel.coordinator.replica_lag import STALE_RECORDS_MIN
+from dynamo.kernel.coordinator.scan_hedging import HedgeWon, ScanHedger
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.record import Record
@@ -63,7 +64,7 @@ class _NodeChoice:
     _scanner: Scanner
     _quorum: QuorumOptions
     _first_request: peer_messages.Scan
-    _avoided_nodes: frozenset[str]
+    avoided_nodes: frozenset[str]
     _stale_limit: int
     _stale_counts: dict[str, int] = attrs.field(factory=dict)
 
@@ -81,7 +82,7 @@ class _NodeChoice:
         if host is None or counts[host] < self._stale_limit:
             return
         self._scanner.reader.replication.lag.note_backlog(host)
-        nodes = self._scanner.find_cover(self._quorum, self._avoided_nodes, self._first_request)
+        nodes = self._scanner.find_cover(self._quorum, self.avoided_nodes, self._first_request)
         if nodes is not None and host not in map(host_of, nodes):
             raise _BacklogFound
 
@@ -132,7 +133,7 @@ class Scanner:
             scans = self._make_scans(quorum, nodes, hint_nodes, first_request)
             choice = _NodeChoice(self, quorum, first_request, frozenset(avoided_nodes), stale_limit)
             try:
-                return await consume(self._merge_scans(quorum, first_request, scans, choice))
+                return await self._run_attempt(quorum, first_request, scans, choice, consume)
             except _BacklogFound:
                 stale_limit *= RESTART_BACKOFF
                 hint_holders.clear()  # The nodes name them again, unless the hints have arrived.
@@ -174,17 +175,66 @@ class Scanner:
                 "listing", 0, quorum.r, describe_stranding(stranded_nodes, down_names)
             )
 
-    def _merge_scans(
+    async def _run_attempt(
         self,
         quorum: QuorumOptions,
         first_request: peer_messages.Scan,
         scans: list[NodeScan],
         choice: _NodeChoice,
-    ) -> MergedScan:
+        consume: Callable[[MergedScan], Awaitable[T]],
+    ) -> T:
+        """Pass `scans` to `consume`, and then those of a hedge if it wins."""
         read_quorum = attrs.evolve(quorum, timeout=min(quorum.timeout, FETCH_TIMEOUT_S))
-
         read = partial(self.reader.read_stripped, first_request.bucket_id, quorum=read_quorum)
-        return MergedScan(self.view, self.clock, quorum, first_request, scans, read, choice)
+        merge = partial(MergedScan, self.view, self.clock, quorum, first_request)
+        timer = self.reader.replication.scan_timer
+        layout = self.view.layout
+
+        def scans_without(host: str) -> list[NodeScan]:
+            if self.view.layout != layout:  # The replies so far may not count in the new ring.
+                return []
+            return self._make_hedge(quorum, first_request, scans, choice.avoided_nodes, host)
+
+        try:
+            return await consume(merge(scans, read, choice, ScanHedger(timer, scans_without)))
+        except HedgeWon as hedge:
+            scans = hedge.scans
+        return await consume(merge(scans, read, choice, ScanHedger(timer, lambda host: [])))
+
+    def _make_hedge(
+        self,
+        quorum: QuorumOptions,
+        first_request: peer_messages.Scan,
+        scans: Sequence[NodeScan],
+        avoided_nodes: frozenset[str],
+        slow_host: str,
+    ) -> list[NodeScan]:
+        """Return scans of healthy owners on other hosts, or none if those are too few."""
+        ring = self.view.ring
+        names = frozenset([m.name for m in ring.members if self.view.is_healthy(m.name)])
+        names -= avoided_nodes
+        if first_request.file:
+            ranking = ring.ranking(ring.partition(first_request.bucket_id, first_request.prefix))
+            nodes = self._compute_cover_without([slow_host], quorum, [ranking], names)
+        else:
+            cache_key = (ring.version, slow_host, names, quorum.listing_n, quorum.r)
+            if cache_key not in self._covers:
+                rankings = [ring.ranking(p) for p in range(ring.partitions)]
+                cover = self._compute_cover_without([slow_host], quorum, rankings, names)
+                self._covers[cache_key] = cover
+            nodes = self._covers[cache_key]
+        if nodes is None:
+            return []
+        hint_nodes = tuple(
+            scan.node
+            for scan in scans
+            if scan.nodes is None and scan.node not in nodes and host_of(scan.node) != slow_host
+        )
+        exchanges = {scan.node: scan.first_exchange for scan in scans}
+        new_scans = self._make_scans(quorum, nodes, hint_nodes, first_request)
+        for scan in new_scans:
+            scan.first_exchange = exchanges.get(scan.node)
+        return new_scans
 
     def _initial_keys_per_node(self, quorum: QuorumOptions, request: peer_messages.Scan) -> int:
         """Return how many keys to request from each node at first."""

@@ -48,10 +48,10 @@ from dynamo.kernel.wire.message import (
     RequestLane,
 )
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.peer_messages import CHUNK_LISTS, SCANS, ErrorReply
+from dynamo.kernel.wire.peer_messages import CHUNK_LISTS, FILE_SCANS, SCANS, ErrorReply
 from dynamo.kernel.wire.protocol import CHUNK_BATCHES, EXACT_CHUNK_ERRORS, FIRST_RELEASE, UNKNOWN
 
-CLIENT_LANES = (READS, WRITES, SCANS, CHUNK_LISTS)
+CLIENT_LANES = (READS, WRITES, SCANS, FILE_SCANS, CHUNK_LISTS)
 """Request classes that affect client latency, and are therefore pipelined to distant peers."""
 
 REJECTION_STATUSES = (400, 413)

@@ -17,6 +17,8 @@ from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 
 JITTER_S = 0.02
 """Differences in latency below this are noise. It is also the minimum delay of a hedged read."""
+WRITE_HEDGE_DELAY_S = 0.15
+"""Minimum delay of a hedge that costs more than a read: a sync, a transfer or a sibling."""
 MARGIN = 2
 
 BUDGET_MAX = 10.0
@@ -50,7 +52,7 @@ class HedgeTimer(TimeoutQueue):
 
     `ScatterGather` asks for the actual delay only after that minimum, so fast requests never
     compute it. For expensive hedges, pass `load`, which rises before the first slow requests have
-    completed.
+    completed. `backoff_min_s` is the minimum delay while the budget is spent.
     """
 
     def __init__(
@@ -60,11 +62,13 @@ class HedgeTimer(TimeoutQueue):
         peers: PeerLatencies,
         cost: float = LOOKUP_COST,
         load: ClusterLoad | None = None,
+        backoff_min_s: float = 0.0,
     ) -> None:
         super().__init__(clock, seconds)
         self._peers = peers
         self._cost = cost
         self._load = load
+        self._backoff_min_s = backoff_min_s
         self._budget = BUDGET_MAX
 
     def add_response(self) -> None:
@@ -80,4 +84,6 @@ class HedgeTimer(TimeoutQueue):
         delay_s = max(self.seconds, overdue_after_s(self._peers.fastest_s(names, self._cost)))
         if self._load is not None:
             delay_s = max(delay_s, self._load.silence_grace_s())
-        return min(delay_s if self._budget >= 1 else BACKOFF * delay_s, DELAY_MAX_S)
+        if self._budget < 1:
+            delay_s = max(BACKOFF * delay_s, self._backoff_min_s)
+        return min(delay_s, DELAY_MAX_S)

@@ -13,7 +13,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from itertools import chain
+from itertools import chain, filterfalse
+from math import inf
 from typing import Any, NamedTuple
 
 import attrs
@@ -154,6 +155,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         self._timeout = timeout
         self._group_chunks = group_chunks
         self.is_complete = False
+        self._backfills_end_at = inf
         self._targets: dict[str, _Target] = {}
         self._active: dict[str, _Target] = {}
         """The replicas that still receive chunks, because they have neither failed nor fallen
@@ -202,12 +204,13 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
     ) -> None:
         """Copy existing chunks from `source` to the targets that lack them, then `complete`.
 
-        A target that is not in `trusted_names` verifies those that it already has.
+        A target that is not in `trusted_names` verifies those that it already has. Stragglers get
+        `timeout` more seconds, so that they hold back no ring change. Handoff does the rest.
         """
         self._shared_chunks = _SharedChunks(digests, source, trusted_names)
         for target in list(self._active.values()):
             self._send_shared_chunks(target)
-        await self.complete()
+        await self.complete(leaves_stragglers=True)
 
     async def drain(self) -> None:
         """Wait until all chunks have been sent to a quorum, though not necessarily stored."""
@@ -218,7 +221,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         """Wait until a quorum of targets has all chunks, and briefly for the other targets.
 
         With `leaves_stragglers`, chunks may still be on their way to slow targets. The caller must
-        then await `when_delivered` before it sends the record to a target.
+        then await `when_delivered` before it sends the record to a target that may lack them.
         """
         if self.is_complete:
             return
@@ -237,6 +240,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         await self._wait_for_stragglers(remaining_s, leaves_stragglers)
         self._drop_lagging(0)
         self.is_complete = True
+        self._backfills_end_at = self.clock.seconds() + self._timeout
         self._end_renewals()
         if self._chunk_count >= EARLY_SYNC_CHUNKS:
             # A replica syncs its staged chunks when it is asked about them. Otherwise it would only
@@ -252,7 +256,9 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
 
         def can_finish_alone() -> bool:
             # Stragglers hold memory. If it is short, waiting for them slows the clients down.
-            is_backfilling = any(not request.chunks for request in self._requests.values())
+            is_backfilling = self._shared_chunks is None and any(
+                not request.chunks for request in self._requests.values()
+            )
             has_backlog = any(target.backlog for target in active_targets)
             return may_leave and self._has_spare_memory() and not (is_backfilling or has_backlog)
 
@@ -262,6 +268,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         await self.wait(timeout_s, lambda: not find_stragglers() or can_finish_alone())
         selector = ReplicaSelector(self._view, self.clock)
         slow_names = set(selector.find_slow(self._active))
+        slow_names.update(filterfalse(self._view.is_healthy, self._active))
         delay_s = overdue_after_s(selector.fastest_s(self._active, LOOKUP_COST))
         await self.wait(
             min(delay_s, deadline - self.clock.seconds()), lambda: find_stragglers() <= slow_names
@@ -342,8 +349,8 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         unverified_digests = dict.fromkeys(digests if verifies else ())
 
         def record_progress() -> None:
-            if self._discarded_digests:
-                raise CancelledError  # The upload was discarded.
+            if self._discarded_digests or self.clock.seconds() > self._backfills_end_at:
+                raise CancelledError
             self._response_count += 1
 
         async def fetch(digest: bytes) -> bytes:
@@ -357,7 +364,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
                 await send_missing_chunks(
                     replica, batch, fetch, self.upload_id, memory=self._budget
                 )
-                self._response_count += 1
+                record_progress()
             found_digests = list(unverified_digests)
             for offset in range(0, len(found_digests), VERIFY_BATCH):
                 record_progress()

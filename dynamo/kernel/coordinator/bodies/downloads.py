@@ -14,7 +14,15 @@ holds only one piece. Buffers and pieces shrink as more downloads share the memo
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    Callable,
+    Container,
+    Coroutine,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from typing import Any, Protocol
 
 import attrs
@@ -26,8 +34,9 @@ from dynamo.errors import MissingChunks
 from dynamo.kernel.coordinator.replica_selector import ReplicaSelector
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.model.chunk_spans import ChunkSpan, ChunkSpans
+from dynamo.kernel.quorum.hedging import WRITE_HEDGE_DELAY_S, HedgeTimer
+from dynamo.kernel.quorum.latency import DISK_COST
 from dynamo.kernel.quorum.scatter_gather import HedgedRequest
-from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
 from dynamo.kernel.storage.disk.chunks import CACHED_END
 from dynamo.kernel.wire.peer_messages import ChunksKeep
 from dynamo.runtime.memory_budget import STALL_S, MemoryBudget, MemoryLease
@@ -111,7 +120,25 @@ class ChunkLease:
 
 
 CHUNK_HEDGE_DELAY_S = 2.0
-"""Seconds that a node may take for a chunk before another one is asked as well."""
+"""The hedging delay for a chunk, if an earlier hedge is unlikely to help."""
+
+
+def make_chunk_timer(view: ClusterView, clock: IReactorTime) -> HedgeTimer:
+    """Return the timer for hedges of chunks. On a full link they lose, and soon become rare."""
+    selector = ReplicaSelector(view, clock)
+    return HedgeTimer(clock, WRITE_HEDGE_DELAY_S, selector, DISK_COST, view, CHUNK_HEDGE_DELAY_S)
+
+
+class _ChunkRequest(HedgedRequest[bytes]):
+    """A request for a chunk, which is hedged early only with one of the `holders`."""
+
+    holders: Container[str] = ()
+
+    def on_hedge_timeout(self, remaining_s: float) -> float:
+        has_next_holder = any(name in self.holders for name in self._candidates[:1])
+        if has_next_holder or self.waited_s >= CHUNK_HEDGE_DELAY_S:
+            return HedgedRequest.on_hedge_timeout(self, remaining_s)
+        return CHUNK_HEDGE_DELAY_S
 
 
 class ChunkOrigin(Protocol):
@@ -136,8 +163,7 @@ class ReplicaChunkFetcher:
     """The nodes that should have the chunks."""
     _fallbacks: Sequence[str]
     """The nodes that are tried after the healthy holders."""
-    _hedge_timer: TimeoutQueue
-    """Provides the hedging timeouts of `CHUNK_HEDGE_DELAY_S`."""
+    _hedge_timer: HedgeTimer
     _timeout_s: float
     """The limit of each fetch."""
     _unresponsive: set[str] = attrs.field(factory=set)
@@ -165,12 +191,13 @@ class ReplicaChunkFetcher:
         holders = ReplicaSelector(view, self._hedge_timer.clock).rank(self._holders)
         names = [*dict.fromkeys([*holders, *self._fallbacks])]
         names.sort(key=lambda name: (name in self._unresponsive, not view.is_healthy(name)))
-        request = HedgedRequest(
+        request = _ChunkRequest(
             lambda name: view.replica(name).read_chunk(digest, start, stop),
             names,
             1,
             self._hedge_timer,
         )
+        request.holders = holders
         await request.start(self._timeout_s)
         self._unresponsive |= request.pending
         self._unresponsive -= request.responses.keys()

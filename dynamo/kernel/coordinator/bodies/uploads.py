@@ -16,6 +16,7 @@ from typing import Any, Literal
 import attrs
 import msgspec
 from blake3 import blake3
+from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import (
@@ -36,11 +37,12 @@ from dynamo.kernel.coordinator.bodies.chunk_fan_out import (
 )
 from dynamo.kernel.coordinator.bodies.chunk_maker import ChunkMaker
 from dynamo.kernel.coordinator.bodies.downloads import (
-    CHUNK_HEDGE_DELAY_S,
     ChunkLease,
     ChunkOrigin,
     ReplicaChunkFetcher,
+    make_chunk_timer,
 )
+from dynamo.kernel.coordinator.bodies.leased_source import LeasedSource
 from dynamo.kernel.coordinator.bodies.send_window import GROUP_CHUNKS
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
 from dynamo.kernel.interfaces import ClusterView
@@ -48,7 +50,7 @@ from dynamo.kernel.model.documents import make_documents
 from dynamo.kernel.model.record import WRITE_BYTES, Version
 from dynamo.kernel.model.size_limits import CHUNKS_MAX, TooManyChunks
 from dynamo.kernel.quorum.counting import JointQuorum
-from dynamo.kernel.quorum.timeout_queue import TimeoutQueue
+from dynamo.kernel.quorum.hedging import HedgeTimer
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.protocol import LARGE_CHUNKS
 from dynamo.runtime.memory_budget import MemoryBudget
@@ -198,10 +200,10 @@ class BodyReplicator:
     chunk_bytes: int = attrs.field(factory=lambda: CHUNK_BYTES)
     """The chunk size. The simulator lowers it, so that small files have many chunks."""
     large_body_bytes: int = attrs.field(factory=lambda: LARGE_BODY_BYTES)
-    _hedge_timer: TimeoutQueue = attrs.field(init=False)
+    _hedge_timer: HedgeTimer = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._hedge_timer = TimeoutQueue(self.clock, CHUNK_HEDGE_DELAY_S)
+        self._hedge_timer = make_chunk_timer(self.view, self.clock)
 
     @property
     def chunk_bytes_max(self) -> int:
@@ -333,12 +335,12 @@ class BodyReplicator:
                 fan_out.send(digest, data, lease)
                 del data  # The next chunk may have to wait for this memory.
                 await fan_out.wait_for_window()
-            await fan_out.complete()
+            await fan_out.complete(leaves_stragglers=True)
         except BaseException:
             fan_out.discard(draft.chunks)
             self.discard(msgspec.structs.replace(received, keepers=[local_name]))
             raise
-        return received
+        return msgspec.structs.replace(received, transfer=fan_out)
 
     def discard(self, received: ReceivedBody) -> None:
         """Delete the chunks of a body whose write has failed, unless a record refers to them."""
@@ -355,46 +357,37 @@ class BodyReplicator:
     ) -> ReceivedBody:
         """Copy existing chunks to the `targets` that lack them, and pin them for this write.
 
-        The pins hold even if the source file is deleted. Raises `TooLarge`, `StorageFull` and
+        The pins hold even if the source file is deleted. The transfers to slow targets, and their
+        lease, outlast this call (`ChunkFanOut.share`). Raises `TooLarge`, `StorageFull` and
         `QuorumNotMet`, whose cause is `MissingChunks` if no node has supplied a chunk.
         """
         if len(body.chunks) > CHUNKS_MAX:
             raise TooManyChunks
         holders = [self.view.replica(name) for name in body.holders]
-        source = body.origin or self.make_chunk_fetcher(body.holders)
+        origin = body.origin or self.make_chunk_fetcher(body.holders)
         fan_out = self._make_fan_out(targets, write_id, body.chunk_size)
         existing_chunks = body.chunks[:-1] if body.last_chunk else body.chunks
-        lease = ChunkLease(fan_out.upload_id.hex(), existing_chunks, source, holders, self.clock)
-        is_leased = False
-        missing_chunks = None
-
-        async def fetch(digest: bytes) -> bytes:
-            nonlocal is_leased, missing_chunks
-            if not is_leased:  # The source file may be deleted during the copy.
-                is_leased = True
-                await lease.acquire()
-            try:
-                return await source.fetch_chunk(digest)
-            except MissingChunks:
-                missing_chunks = MissingChunks((digest,))
-                raise
-
+        lease = ChunkLease(fan_out.upload_id.hex(), existing_chunks, origin, holders, self.clock)
+        source = LeasedSource(origin, lease)
         try:
             if last_chunk := body.last_chunk:
                 fan_out.send(body.chunks[-1], last_chunk, self.budget.hold(len(last_chunk)))
             trusted_names = body.list_trusted_holders(len(targets.names))
-            await fan_out.share(existing_chunks, fetch, trusted_names)
+            await fan_out.share(existing_chunks, source.fetch, trusted_names)
         except BaseException as error:
             fan_out.discard(body.chunks)
+            source.release()
             if isinstance(error, QuorumNotMet):
-                raise error from missing_chunks
+                raise error from source.missing_chunks
             raise
-        finally:
-            is_leased = True  # Lagging targets must not acquire the lease after its release.
-            lease.release()
+        deliveries = DeferredList([fan_out.when_delivered(name) for name in fan_out.names])
+        deliveries.addCallback(lambda _: source.release())
+        if not deliveries.called and body.held_as != "parts":
+            # The source may be deleted next. Replicas keep the chunks of parts by themselves.
+            Deferred.fromCoroutine(source.keep())
         chunk_fields = {"chunk_size": body.chunk_size, "chunks": body.chunks, "sizes": body.sizes}
         draft = _make_draft(upload, write_id, body.size, body.etag, **chunk_fields)
-        return ReceivedBody(draft, fan_out.names, fan_out.upload_id)
+        return ReceivedBody(draft, fan_out.names, fan_out.upload_id, fan_out)
 
     def make_chunk_fetcher(
         self, holders: Sequence[str], fallbacks: Sequence[str] = ()
