@@ -70,6 +70,9 @@ from dynamo.kernel.model.store_contents import has_policy
 MERGE_PREFIX = ADMIN + "/merge/"
 """Name prefix of the entries that record merges, followed by both lineages."""
 
+_NO_FILES = b"no files"
+"""Ends the record if neither store had files. Earlier releases take it for a fingerprint."""
+
 FINGERPRINT_BYTES = 8
 FINGERPRINTS_MAX = 400
 """How many interim states such an entry lists. A full disk still accepts that size."""
@@ -88,7 +91,11 @@ class ClusterTable(NamedTuple):
 
     @property
     def has_merged(self) -> bool:
-        return any(name.startswith(MERGE_PREFIX) for name in self.states)
+        """True after a merge in which either store may have had files."""
+        return any(
+            name.startswith(MERGE_PREFIX) and not state.properties.entry.endswith(_NO_FILES)
+            for name, state in self.states.items()
+        )
 
     @property
     def has_restored_backup(self) -> bool:
@@ -352,6 +359,8 @@ def _make_records(merge: Merge, stamp: int) -> Iterator[Bucket]:
     for start in range(0, max(shared_count, 1), FINGERPRINTS_MAX):
         page = names[start : start + FINGERPRINTS_MAX]
         content = terms.value + b"".join(_fingerprint(interim.states[name]) for name in page)
+        if established.used_ids == interim.used_ids == frozenset():
+            content += _NO_FILES
         if start:  # Earlier releases read only the newest record.
             yield _make_entry(f"{record_name}/+{start}", stamp - 1, content)
         else:

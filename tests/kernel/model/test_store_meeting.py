@@ -465,3 +465,14 @@ def test_of_two_stores_on_the_same_hosts_the_one_without_files_yields():
 def test_only_the_kinds_that_collide_get_a_sentence():
     assert describe_collisions([("bucket", "a")]) == "Both have used the bucket 'a'."
     assert describe_collisions([]) == ""
+
+
+@pytest.mark.parametrize("used_ids", [frozenset(), frozenset({b"bucket"}), None])
+def test_two_stores_that_were_empty_at_their_merge_are_still_blank(used_ids):
+    first = make_store(777, first_start(INTERIM_MS), has_files=False)
+    second = make_store(OTHER, first_start(INTERIM_MS + 1), has_files=False)
+    tables = first.table._replace(used_ids=used_ids), second.table
+    plan = plan_table_merge(Merge(*tables, Terms.BLANK), NOW_MS, 3)
+    merged = make_store(OTHER, [*first.table.states.values(), *plan.entries], has_files=False)
+    expected = (REAL, Terms.BLANK) if used_ids == frozenset() else None
+    assert judge(real_store(), merged) == expected
