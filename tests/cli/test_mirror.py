@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import msgspec
 import pytest
 
@@ -103,3 +105,36 @@ def test_a_repair_lets_the_mirror_check_its_gap_again(store):
     store.prepare(f"POST {PATH}/resume", Reply(200, MIRROR))
     assert run_command("mirror", "verify", "docs", "--repair", url=store.url).exit_code == 0
     assert store.requests("POST")[-1].path == f"{PATH}/resume"
+
+
+TWO_WAY_GAP = GAP | {"gap_keys": (), "last_error": "Look for them."}
+
+
+def test_a_verification_keeps_the_warning_of_files_that_may_be_back_on_both_sides(store):
+    prepare_status(store, **TWO_WAY_GAP)
+    done = run_command("mirror", "verify", "docs", url=store.url)
+    assert "may have missed deletes. Look for them." in done.stderr
+    assert [request.path for request in store.requests("POST")] == [f"{PATH}/verify"]
+
+
+@pytest.mark.parametrize(
+    ("command", "fields", "is_ended"),
+    [("resume", TWO_WAY_GAP, True), ("resume", GAP, False), ("verify", GAP, False)],
+)
+def test_only_a_resume_ends_that_warning(store, command, fields, is_ended):
+    prepare_status(store, **fields)
+    store.prepare(f"POST {PATH}/resume", Reply(200, MIRROR))
+    assert run_command("mirror", command, "docs", url=store.url).exit_code == 0
+    assert json.loads(store.requests("POST")[-1].body).get("verified", False) == is_ended
+
+
+def test_a_verification_waits_until_resolved_conflicts_are_no_longer_reported(store):
+    held = DeliveryStatus(bucket="docs", kind="copy", target="far", id="d", state="failing", held=1)
+    for _ in range(3):
+        reply = Reply(200, {"deliveries": [msgspec.to_builtins(held)]})
+        store.prepare("GET /v1/buckets/docs/deliveries", reply)
+    prepare_status(store, state="current")
+    store.prepare(f"POST {PATH}/resume", Reply(200, MIRROR))
+    assert run_command("mirror", "verify", "docs", url=store.url).exit_code == 0
+    assert store.requests("POST")[-1].path == f"{PATH}/resume"
+    assert "up to date" in run_command("mirror", "ls", "docs", url=store.url).stdout

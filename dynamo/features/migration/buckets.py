@@ -32,6 +32,7 @@ from dynamo.features.migration.rules.state import (
     state_of,
 )
 from dynamo.features.migration.uploads import remove_all_uploads
+from dynamo.features.mirrors.receive_from_cluster import make_site_id
 from dynamo.features.webhooks.registry import WebhookRegistry
 from dynamo.features.webhooks.rules.notification import WebhookStart
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -81,8 +82,12 @@ class BucketMigrations:
             for name, entry in buckets.table.states.items()
             if name.startswith(MIGRATED_PREFIX) and entry.exists
         }
+        site_ids = {name: make_site_id(self.coordinator, each) for name, each in existing.items()}
         return [
-            _describe_bucket(name, existing.get(name), finished.get(name))
+            replace(
+                _describe_bucket(name, existing.get(name), finished.get(name)),
+                site_id=site_ids.get(name, ""),
+            )
             for name in sorted({*existing, *finished})
         ]
 

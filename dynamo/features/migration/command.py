@@ -154,6 +154,8 @@ def _migrate(session: Session, run: MigrationRun, choices: _Choices) -> None:
     run.select_buckets()
     if not context.store.identity.is_minio:
         run.store_report.warn(summary.OTHER_STORE)
+    if context.target.is_open():
+        run.store_report.warn(summary.OPEN_CLUSTER)
     if not choices.dry_run and (question := summary.make_question(run)):
         confirm(question, choices.yes)
     transfer = KeyTransfer(context.store, context.target, run.store_report)
@@ -172,7 +174,8 @@ def _migrate(session: Session, run: MigrationRun, choices: _Choices) -> None:
     if is_finishing and can_finish and has_buckets:
         # The keys come first, so that a finish that is interrupted is still unfinished.
         transfer.add(keys, consents)
-        run.finish()
+        if choices.accept_loss or not run.count_losses():
+            run.finish()
     if session.as_json:
         click.echo(json.dumps(summary.to_json(run, keys)))
     else:

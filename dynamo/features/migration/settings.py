@@ -4,13 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from itertools import count
+from xml.etree.ElementTree import SubElement
 
 import attrs
 import msgspec
 
 from dynamo.errors import CallersFault, UnsupportedFeature
 from dynamo.features.access.rules import cors
-from dynamo.features.access.rules.bucket_rules import BLOCK, POLICY, PublicAccessBlock
+from dynamo.features.access.rules.bucket_rules import (
+    BLOCK,
+    OWNERSHIP,
+    POLICY,
+    PublicAccessBlock,
+    parse_new_policy,
+    rules_from_properties,
+)
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
 from dynamo.features.lifecycle import aws_format
 from dynamo.features.lifecycle.rules import LIFECYCLE, encode_rules
@@ -19,6 +27,7 @@ from dynamo.features.migration.rules.protocol import SourceSettings
 from dynamo.features.migration.rules.state import choose_settings
 from dynamo.features.object_lock.s3_operations import read_lock_config
 from dynamo.features.s3.access.cors import read_cors_rules
+from dynamo.features.s3.access.policies import parse_ownership, reject_acl_grants
 from dynamo.features.s3.errors import malformed_xml
 from dynamo.features.s3.tagging import read_tags
 from dynamo.features.s3.xml import parse_xml
@@ -48,13 +57,20 @@ _STORED_NAMES = {
     "lifecycle": LIFECYCLE,
     "notification": NOTIFICATION,
     "policy": POLICY,
+    "publicAccessBlock": BLOCK,
+    "ownershipControls": OWNERSHIP,
     "website": WEBSITE,
     "replication": REPLICATION,
 }
 """The settings by their names in S3. Each is validated against those before it."""
 
-_POSTPONED = (LIFECYCLE, NOTIFICATION, POLICY, BLOCK, WEBSITE, QUOTA)
+_POSTPONED = (LIFECYCLE, NOTIFICATION, POLICY, BLOCK, OWNERSHIP, WEBSITE, QUOTA)
 """The settings that would delete, announce, publish or refuse the files of an incomplete bucket."""
+
+_BLOCK_ELEMENTS = (
+    *("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets"),
+)
+"""In the order of the fields of `PublicAccessBlock`."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -101,6 +117,7 @@ class SettingsConverter:
                 if (document := settings.documents.get(s3_name)) and (
                     text := self._convert_document(name, document)
                 ):
+                    self._check_access(name, text, properties)
                     self.review.check(self.bucket, properties, {name: text})
                     properties = overlay_documents(properties, {name: text})
                     values[name] = text
@@ -114,6 +131,18 @@ class SettingsConverter:
                 "MinIO. An upload could otherwise publish itself."
             )
         return values
+
+    def _check_access(self, name: str, text: str, properties: BucketProperties) -> None:
+        """Raise if an access setting could have another effect here than in the source."""
+        if name == OWNERSHIP and text == "BucketOwnerEnforced":
+            reject_acl_grants(not rules_from_properties(self.bucket, properties).acl.is_private)
+        # A policy of the bucket's own is kept, so the source's then publishes nothing.
+        is_new_policy = name == POLICY and not properties.document(POLICY)
+        if is_new_policy and not self.is_minio and parse_new_policy(text, self.bucket).is_public:
+            raise UnsupportedFeature(
+                "It allows public access, which the source may block, also for a whole account. "
+                "If the bucket should be public, set the policy here."
+            )
 
     def _convert_document(self, name: str, document: bytes) -> str:
         ids = (f"rule-{number}" for number in count(1))
@@ -130,6 +159,9 @@ class SettingsConverter:
             return cors.encode_rules(read_cors_rules(parse_xml(document, "CORSConfiguration")))
         if name == LIFECYCLE:
             root = parse_xml(document, "LifecycleConfiguration")
+            for tag in root.iter("Tag"):
+                if self.is_minio and len(tag) and tag.find("Value") is None:
+                    SubElement(tag, "Value")  # MinIO omits an empty one.
             return encode_rules(aws_format.read_rules(root, lambda: next(ids)))
         if name == NOTIFICATION:
             root = parse_xml(document, "NotificationConfiguration")
@@ -138,6 +170,13 @@ class SettingsConverter:
             return Notification().with_rules(rules, self.webhook_start).encode()
         if name == POLICY:
             return self._convert_policy(decode_text(document))
+        if name == BLOCK:
+            root = parse_xml(document, "PublicAccessBlockConfiguration")
+            flags = (root.findtext(tag, "").strip().lower() == "true" for tag in _BLOCK_ELEMENTS)
+            return msgspec.json.encode(PublicAccessBlock(*flags)).decode()
+        if name == OWNERSHIP:
+            root = parse_xml(document, "OwnershipControls")
+            return parse_ownership(root.findtext("Rule/ObjectOwnership", ""))
         if name == WEBSITE:
             return encode_site(read_site(parse_xml(document, "WebsiteConfiguration")))
         raise UnsupportedFeature("Set up a mirror with `dynamo mirror add` after the finish.")

@@ -20,6 +20,11 @@ OTHER_STORE = (
     "old versions, ACLs or users."
 )
 
+OPEN_CLUSTER = (
+    "This cluster does not require access keys, so anybody who reaches it can read the copies, and "
+    "policies have no effect. To prevent that, set `access: keys` first."
+)
+
 _COUNTS = (
     *("listed", "copied", "bytes", "updated", "removed"),
     *("checked_by_size", "kms_to_sse_s3", "changed_meanwhile"),

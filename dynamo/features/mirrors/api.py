@@ -73,7 +73,8 @@ class _Resumption(msgspec.Struct, forbid_unknown_fields=True):
     discards them, and null leaves them unresolved."""
 
     verified: bool = False
-    """Set after a clean verification, to clear the warning about omitted metadata."""
+    """Clear the warning about omitted metadata, and that about deleted files which the target may
+    have sent back. A verification rules out only the first."""
 
 
 class _Mirror(msgspec.Struct):

@@ -23,7 +23,7 @@ from dynamo.features.feed.rules.changes import Change
 from dynamo.features.mirrors.mismatches import Mismatch
 from dynamo.features.mirrors.paired_listing import PairedListingPage, read_paired_page
 from dynamo.features.mirrors.replicator import Replicator, TargetCapabilities
-from dynamo.features.mirrors.rules.audit_findings import AuditFindings
+from dynamo.features.mirrors.rules.audit_findings import LATE_SHARE, AuditFindings
 from dynamo.features.mirrors.rules.last_copies import (
     TIME_MARGIN_MS,
     BlindSpot,
@@ -93,6 +93,9 @@ class MirrorSender:
 
     _is_seeking_gaps: bool = False
     """True during the audit round that follows a long lag."""
+
+    _is_past_unknown: bool = False
+    """True if the mirror is old, but had no record of being on time, as before release 0.13."""
 
     @property
     def address(self) -> str:
@@ -199,6 +202,9 @@ class MirrorSender:
         if findings.on_time_ms <= mirror.deletes_since_ms:
             # Deletes from before the current rule are not replicated, so none of them is missed.
             now_ms = self.replicator.coordinator.wall_ms()
+            keep_s = self.replicator.keep_s
+            is_old = now_ms - mirror.deletes_since_ms > LATE_SHARE * keep_s * 1000
+            self._is_past_unknown = is_old and not findings.on_time_ms
             findings.on_time_ms = max(now_ms, mirror.deletes_since_ms + 1)
             findings.gap_keys = ()
         self._begin_round()
@@ -366,6 +372,7 @@ class MirrorSender:
         if not self._is_open:
             return
         now_ms = replicator.coordinator.wall_ms()
+        self._recall_earlier_lag(status)
         if findings.record_lag(status.behind_s, now_ms, replicator.keep_s):
             self.audit_at = -inf  # The audit step saves the findings.
         if not self._is_late or self._is_seeking_gaps or findings.gap_keys:
@@ -384,6 +391,16 @@ class MirrorSender:
         else:
             findings.on_time_ms = now_ms
         self.audit_at = -inf
+
+    def _recall_earlier_lag(self, status: DeliveryStatus) -> None:
+        """Count as late if the feed position or the backlog shows a lag that was not recorded."""
+        since_ms = self.replicator.mirror.deletes_since_ms
+        is_far_behind = status.behind_s > LATE_SHARE * self.replicator.keep_s
+        if self._is_past_unknown and (status.gap_ms > since_ms or is_far_behind):
+            self._is_past_unknown = False
+            self._findings.on_time_ms = since_ms + 1
+            self._findings.late_delete_ms = self.replicator.coordinator.wall_ms()
+            self.audit_at = -inf  # The audit step saves the findings.
 
     def _begin_round(self) -> None:
         self._findings.cursor = ""

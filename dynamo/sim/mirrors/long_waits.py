@@ -191,7 +191,7 @@ class LongWait:
             self.target.request_with_retries("DELETE", f"/{BUCKET}/{key}{query}")
 
     def _follow_advice(self) -> None:
-        """Do what `dynamo mirror verify --repair` does, which must close the gap."""
+        """Do what `dynamo mirror verify --repair` and `resume` do, which must close the gap."""
         source = self.source
         source.world.run_for(PAUSE_S)
         source.run_mirror_action("verify", {"repair": True})

@@ -365,6 +365,8 @@ def test_keys_come_with_the_finish_and_some_need_their_own_consent(plain):
     assert [can_read(name) for name in plain.minio.users] == [True, False, False, False]
     del plain.minio.users["ann"]
     assert list_outcomes("--finish --add-wide-keys") == unchanged | {"wide": "added"}
+    (warning,) = [line for line in plain.report("--finish")["warnings"] if "key rm" in line]
+    assert "`dynamo key rm ann`" in warning
     assert can_read("ann")
     assert site.call("PUT /payroll/a", b"1", APP).status == 200
 
@@ -506,3 +508,91 @@ def test_a_restore_does_not_enter_a_migrating_bucket(plain, tmp_path, monkeypatc
     plain.run()
     assert "migration" in plain.operator.run(f"restore {tmp_path}/backup box --yes", 1).output
     assert plain.list_versions() == []
+
+
+BLOCK = (
+    b"<PublicAccessBlockConfiguration><IgnorePublicAcls>true</IgnorePublicAcls>"
+    b"</PublicAccessBlockConfiguration>"
+)
+OWNERSHIP = (
+    b"<OwnershipControls><Rule><ObjectOwnership>BucketOwnerEnforced</ObjectOwnership></Rule>"
+    b"</OwnershipControls>"
+)
+
+
+@pytest.mark.parametrize("is_set_here", [False, True])
+def test_another_store_s_public_policy_applies_only_if_it_is_set_here(plain, is_set_here):
+    public = json.dumps(policy(statement("Allow", "box/*", Principal="*"))).encode()
+    plain.minio.is_minio = False
+    plain.minio.buckets["box"].documents["policy"] = public
+    plain.minio.put("box/a", b"1")
+    assert "It allows public access" in plain.run("--finish", status=1)
+    if is_set_here:
+        assert plain.site.call("PUT /box?policy", public).status == 204
+    plain.run("--finish" if is_set_here else "--finish --accept-loss")
+    assert plain.site.call("GET /box/a", token=NOBODY).status == (200 if is_set_here else 403)
+
+
+@pytest.mark.parametrize(
+    ("name", "document"), [("publicAccessBlock", BLOCK), ("ownershipControls", OWNERSHIP)]
+)
+def test_another_store_s_restriction_of_acls_is_copied(plain, name, document):
+    plain.minio.is_minio = False
+    plain.minio.buckets["box"].documents[name] = document
+    plain.minio.alter = lambda line, _: Reply(403) if name in line else None
+    assert f"could not be read: {name}" in plain.run("--finish", status=1)
+    plain.minio.alter = lambda line, _: None
+    plain.run("--finish")
+    plain.site.call("PUT /box/a", b"1", x_amz_acl="public-read")
+    assert plain.site.call("GET /box/a", token=NOBODY).status in (403, 404)
+    assert plain.site.call(f"GET /box?{name}").status == 200
+
+
+def test_the_cluster_is_not_its_own_source(plain):
+    plain.minio.is_minio = False
+    plain.site.call("PUT /box")
+    greeting = plain.site.call("GET /box?dynamo-mirror").body
+    plain.minio.buckets["box"].documents["dynamo-mirror"] = greeting
+    for words in ("", "box --finish --accept-loss"):
+        assert "is this cluster itself" in plain.run(words, status=1)
+    assert plain.bucket().put("a", b"1").status == 200
+
+
+def test_another_store_at_the_same_url_begins_only_named_buckets(plain):
+    plain.run("--finish")
+    plain.minio.deployment_id = "second"
+    plain.minio.add_bucket("queue")
+    plain.site.call("PUT /queue")
+    assert "name it after the URL" in plain.run(status=1)
+    assert plain.bucket("queue").put("a", b"1").status == 200
+    plain.bucket("queue").delete("a")
+    assert plain.report("queue")["buckets"][0]["status"] == "migrating"
+
+
+def test_a_cluster_without_keys_is_named_before_the_question(plain):
+    assert "does not require access keys" not in plain.run("--dry-run")
+    plain.operator = Operator(Site())
+    assert "does not require access keys" in plain.invoke("migrate", URL, status=2).output
+
+
+@pytest.mark.parametrize(
+    ("name", "more", "message"),
+    [
+        ("tim", {"Condition": {"StringEquals": {"s3:ExistingObjectTag/x": "1"}}}, "denied every"),
+        ("x" * 300, {}, "Not added."),
+    ],
+    ids=["denied", "refused"],
+)
+def test_a_key_that_would_not_work_is_a_loss(plain, name, more, message):
+    plain.minio.users = {name: policy(statement("Allow", "box/*", **more))}
+    assert message in plain.run("--finish", status=1)
+    assert plain.bucket().put("a", b"1").status == 409
+    plain.run("--finish --accept-loss")
+    assert plain.bucket().put("a", b"1").status == 200
+
+
+def test_a_lifecycle_rule_may_filter_by_an_empty_tag(plain):
+    rules = EXPIRY.replace(b"<Prefix>old</Prefix>", b"<Tag><Key>old</Key></Tag>")
+    plain.minio.buckets["box"].documents["lifecycle"] = rules
+    plain.run("--finish")
+    assert plain.site.call("GET /box?lifecycle").text("Rule/Filter/Tag/Key") == "old"

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import re
 
+import msgspec
 import pytest
 from blake3 import blake3
 
 from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
 from dynamo.features.mirrors import replicator
+from dynamo.features.mirrors.rules.audit_findings import AuditFindings
 from dynamo.features.mirrors.rules.configuration import MirrorRule, mirrors_of, replace_mirrors
+from dynamo.features.mirrors.rules.problems import describe_gap, mirror_problems
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient
+from dynamo.features.mirrors.stored_state import MirrorStateStore
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.versions import VERSIONING
 from tests.support.cluster import API_PORT, body_of
@@ -299,6 +304,43 @@ def test_a_late_delete_of_a_copy_from_before_the_rule_is_a_gap(protocol):
     here.put("b", b"intact")
     here.cluster.pass_time(20)
     assert (here.deliveries()[0]["gap_keys"], list_keys(there)) == (["a"], ["a", "b"])
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_lag_from_before_the_upgrade_is_a_gap(protocol, monkeypatch, is_late):
+    save = MirrorStateStore.save_findings
+
+    async def save_as_release_0_12(store, findings: AuditFindings):
+        old_fields = {"on_time_ms": 0, "late_delete_ms": 0, "gap_keys": ()}
+        await save(store, msgspec.structs.replace(findings, **old_fields))
+
+    here, there = make_sites(1, 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(MirrorStateStore, "save_findings", save_as_release_0_12)
+        here.put("a")
+        here.mirror_to(there, deletes=False)
+        settle(here)
+        if not is_late:
+            here.ask("DELETE", f"/{BUCKET}/a")
+        here.cluster.pass_time(3)
+        here.mirror_to(there, deletes=True)
+        settle(here)
+        if is_late:
+            damage_unsent_version(here)
+        pass_days(here, 9)
+    here.restart()
+    here.cluster.pass_time(10)
+    here.put("b", b"intact")
+    here.cluster.pass_time(30)
+    assert (here.deliveries()[0]["gap_keys"], list_keys(there)) == (["a"] * is_late, ["a", "b"])
+
+
+def test_the_advice_for_a_gap_without_surplus_copies_names_both_sides():
+    status = DeliveryStatus(bucket="b", kind="copy", target="t", id="d", state="failing", gap_ms=1)
+    (problem,) = mirror_problems([status], 1.0)
+    assert "back on both sides" in describe_gap(status)
+    assert "back on both sides" in str(problem)
+    assert "both sides" not in describe_gap(msgspec.structs.replace(status, gap_keys=("a",)))
 
 
 def test_a_late_write_is_no_gap_if_the_target_has_a_mirror():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
 from shlex import quote
 from zipfile import BadZipFile, ZipFile
@@ -81,6 +82,7 @@ def import_keys(
     """
     client = session.client()
     existing_keys = {key["id"]: key for key in fetch_keys(client)}
+    _refuse_old_node(existing_keys.values())
     root_ids = [name for name, key in existing_keys.items() if _is_root(key)]
     root_users = [root_user] if root_user else root_ids
     keys, external_users = _read_export_file(file, root_users)
@@ -120,6 +122,22 @@ def import_keys(
         raise Failure(
             f"The permissions of {escape_control_chars(render_names(failed_ids))} differ from "
             "MinIO's. `dynamo key policy KEY FILE` sets another policy."
+        )
+
+
+def _refuse_old_node(keys: Iterable[Json]) -> None:
+    """Raise if the node would undo `key policy --service-accounts`, as those before 0.13 do."""
+    if changed_ids := [
+        key["id"]
+        for key in keys
+        if "service_account" not in key
+        and read_service_account(key)
+        and not _has_imported_policy(key)
+    ]:
+        raise Failure(
+            "Nothing was imported, because this node would undo the policies that were set here "
+            f"for {escape_control_chars(render_names(changed_ids))}. Use a node with release 0.13 "
+            "or later."
         )
 
 

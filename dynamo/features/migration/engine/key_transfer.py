@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Collection, Iterator, Mapping
+from shlex import quote
 from typing import Literal
 
 import attrs
 
 from dynamo.features.access.commands.key_import import describe_policies, import_key
+from dynamo.features.access.commands.key_lookup import fetch_keys
 from dynamo.features.access.commands.minio_export import (
+    ROOT_KEY_NAME,
     ExportedKey,
     Json,
     list_external_users,
     list_keys,
     make_root_key,
 )
+from dynamo.features.access.rules.minio_rules import REFUSED_POLICY
 from dynamo.features.migration.engine.report import Report
 from dynamo.features.migration.engine.store import SourceStore
 from dynamo.features.migration.engine.target import TargetClient
@@ -79,7 +83,20 @@ class KeyTransfer:
         for planned in keys.values():
             if planned.outcome == "new" and planned.key.user in store.export["users"]:
                 _follow_user(planned, keys[planned.key.user])
+            if planned.outcome == "new" and REFUSED_POLICY in planned.key.policies:
+                self.report.add_loss(f"{planned.key.id}: {' '.join(planned.key.problems)}")
+        self._warn_of_deleted_keys({*keys, *store.export["svcaccts"]})
         return list(keys.values())
+
+    def _warn_of_deleted_keys(self, source_ids: Collection[str]) -> None:
+        """Name the imported keys that MinIO lacks. They may come from another MinIO."""
+        for key in fetch_keys(self.target.node):
+            is_root = key["name"] == ROOT_KEY_NAME
+            if key["imported"] and not (key["disabled"] or is_root or key["id"] in source_ids):
+                self.report.warn(
+                    f"{key['id']}: This imported key keeps its access here, but MinIO does not "
+                    f"have it. If it was deleted there, run `dynamo key rm {quote(key['id'])}`."
+                )
 
     def _list_keys(self, export: Mapping[str, Json]) -> Iterator[tuple[ExportedKey, bool]]:
         """Yield each key, and whether it is root's."""
@@ -158,9 +175,10 @@ class KeyTransfer:
             planned.consent = ""
             notes = (n for n in (*result.problems, *result.warnings) if n not in planned.reason)
             planned.reason = " ".join((planned.reason, *notes)).strip()
-            if planned.reason:
-                prefix = "Not added. " * (planned.outcome == "failed")
-                self.report.warn(f"{key_id}: {prefix}{planned.reason}")
+            if planned.outcome == "failed":
+                self.report.add_loss(f"{key_id}: Not added. {planned.reason}")
+            elif planned.reason:
+                self.report.warn(f"{key_id}: {planned.reason}")
 
 
 def _follow_user(account: PlannedKey, user: PlannedKey) -> None:

@@ -45,6 +45,7 @@ class MigrationRun:
         context = self.context
         targets = context.target.list_buckets()
         self._source_buckets = context.store.list_buckets()
+        self._refuse_own_cluster(targets)
         unfinished_names = [
             bucket.name
             for bucket in targets.values()
@@ -59,13 +60,30 @@ class MigrationRun:
         if unknown_names := set(self.selection) - known_names:
             names = escape_control_chars(format_names(unknown_names))
             raise Failure(f"The source shows this key no bucket {names}.", EXIT_NOT_FOUND)
+        identity = context.store.identity
+        may_begin = bool(self.selection) or all(
+            bucket.has_source(identity)
+            for bucket in targets.values()
+            if bucket.source and bucket.source.url == identity.url
+        )
         for name in sorted(set(self.selection) or known_names):
-            self._select_bucket(name, targets.get(name))
+            self._select_bucket(name, targets.get(name), may_begin=may_begin)
         self._for_each(self._preview)
 
-    def _select_bucket(self, name: str, target: TargetBucket | None) -> None:
+    def _refuse_own_cluster(self, targets: Mapping[str, TargetBucket]) -> None:
+        """Raise if the source is this cluster, as it is once that has taken the old address."""
+        store = self.context.store
+        for name in sorted(self._source_buckets.keys() & targets.keys()):
+            if (site_id := targets[name].site_id) and site_id == store.read_site_id(name):
+                raise Failure(
+                    f"{store.identity.url} is this cluster itself, so nothing was changed. Give "
+                    "the address of the old store, or remove the job that runs this command."
+                )
+
+    def _select_bucket(self, name: str, target: TargetBucket | None, *, may_begin: bool) -> None:
         report = Report(name)
         self.reports.append(report)
+        is_new = target is None or target.status == "local"
         if target is not None and target.status == "finished":
             report.status = "finished earlier"
             if not target.has_source(self.context.store.identity):
@@ -77,9 +95,14 @@ class MigrationRun:
                 "The source no longer shows this bucket, so nothing was changed. Check the URL "
                 f"and the key. {ABANDON_ADVICE}"
             )
+        elif is_new and not may_begin:
+            report.fail(
+                "Other buckets were migrated from another store at this URL, so nothing was "
+                "changed. To migrate this one from the present store, name it after the URL."
+            )
         else:
             self._syncs.append(BucketSync(self.context, name, self._source_buckets[name], report))
-            if target is None or target.status == "local":
+            if is_new:
                 (self.taken_names if target else self.new_names).append(name)
 
     def _preview(self, sync: BucketSync) -> None:

@@ -10,6 +10,7 @@ from xml.etree.ElementTree import Element
 from zipfile import BadZipFile, ZipFile
 
 import attrs
+import msgspec
 
 from dynamo.client.failure import Failure
 from dynamo.features.access.commands.minio_export import Json, read_export
@@ -17,6 +18,7 @@ from dynamo.features.migration.engine.source import SourceClient, SourceError
 from dynamo.features.migration.rules.entries import read_date_ms
 from dynamo.features.migration.rules.protocol import SourceSettings
 from dynamo.features.migration.rules.state import SourceIdentity
+from dynamo.features.mirrors.rules.offers import RESOURCE, Greeting
 from dynamo.text.xml_tree import parse_xml_tree
 
 ADMIN_PATH = "/minio/admin/v3/"
@@ -30,6 +32,9 @@ _DOCUMENTS = (
     *("versioning", "object-lock", "encryption", "tagging", "cors"),
     *("lifecycle", "notification", "policy", "website", "replication"),
 )
+_ACCESS_DOCUMENTS = ("publicAccessBlock", "ownershipControls")
+"""The restrictions of public access, which MinIO does not have."""
+
 _KEY_ADVICE = "Check the URL, and the key in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY."
 
 
@@ -92,11 +97,25 @@ class SourceStore:
         except ValueError as error:
             raise Failure(f"The source's list of buckets {error}.", ends_all=True) from None
 
+    def read_site_id(self, bucket: str) -> str:
+        """Return a bucket's unique id, or "" if the source runs other software. Raise `Failure`."""
+        if self.identity.is_minio:
+            return ""
+        try:
+            greeting = self.client.get(f"/{bucket}", {RESOURCE: "", "max-keys": "1"})
+            return msgspec.json.decode(greeting, type=Greeting).site
+        except SourceError as error:
+            if error.is_temporary:
+                raise error.to_failure("Run the command again when it is available.") from None
+            return ""
+        except (msgspec.MsgspecError, ValueError):
+            return ""
+
     def read_settings(self, bucket: str) -> SourceSettings:
         """Raises `SourceError`."""
         documents = {}
         unread_names = []
-        for name in _DOCUMENTS:
+        for name in _DOCUMENTS + (() if self.identity.is_minio else _ACCESS_DOCUMENTS):
             try:
                 document = self.client.get(f"/{bucket}", {name: ""})
             except SourceError as error:

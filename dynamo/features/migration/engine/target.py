@@ -27,6 +27,10 @@ class TargetClient:
         for client in (self.node, self.backups, self.migrations, self.joins):
             client.close()
 
+    def is_open(self) -> bool:
+        """Return True if the cluster serves clients without a key."""
+        return bool(self.node.request("GET", "/v1/access").json()["access"] == "open")
+
     def list_buckets(self) -> dict[str, TargetBucket]:
         response = self.node.request("GET", _PATH + "buckets", accept=(404,))
         if response.status == 404:

@@ -49,6 +49,9 @@ class TargetBucket(msgspec.Struct, frozen=True):
     is_recreated: bool = False
     """True if another bucket has taken the name of a finished one."""
 
+    site_id: str = ""
+    """The bucket's globally unique id, which the S3 port reveals too."""
+
     def has_source(self, source: SourceIdentity) -> bool:
         return self.source is not None and self.source.is_same_store(source)
 

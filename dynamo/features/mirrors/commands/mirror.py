@@ -13,7 +13,7 @@ import click
 from dynamo.cli_support.command_aliases import AliasGroup
 from dynamo.cli_support.option_types import SECONDS
 from dynamo.cli_support.path_arguments import BUCKET_NAME, STORED_PATH, parse_path
-from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.cli_support.session import Session, confirm, warn, with_cluster, with_yes_option
 from dynamo.cli_support.terminal import ProgressBar, print_table, print_text
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient, quote_segment
@@ -48,6 +48,9 @@ ADD_TIMEOUT_S = 300.0
 
 PAGE_TIMEOUT_S = 86400.0
 """Request timeout for verifying one page. A repair may upload large files."""
+
+RECHECK_TIMEOUT_S = 30.0
+"""How long a verification waits for a mirror to notice that its conflicts are resolved."""
 
 POLL_INTERVAL_S = 0.5
 QUIET_PERIOD_S = 2.0
@@ -209,7 +212,8 @@ def resume(
     """Resume a mirror whose target has data that the source lacks.
 
     --fetch and --overwrite show the number of affected files and ask for confirmation. With
-    neither, the mirror rescans all files and retries rejected ones.
+    neither, the mirror rescans all files and retries rejected ones. That also ends the warning
+    that the target may have sent deleted files back.
     """
     if fetch and overwrite:
         raise click.UsageError("Give either --fetch or --overwrite.")
@@ -223,10 +227,16 @@ def resume(
     elif decision:
         decision = None
         click.echo("No files on the target need a decision.", err=True)
-    response = client.request("POST", f"{mirror_path(mirror)}/resume", body={"decision": decision})
+    body: dict[str, Any] = {"decision": decision}
+    state = {} if fetch or overwrite else _read_states(client, [mirror]).get(_delivery_key(mirror))
+    if state and _has_unverifiable_gap(state):
+        body["verified"] = True
+    response = client.request("POST", f"{mirror_path(mirror)}/resume", body=body)
     activities = {"fetch": "fetching these files", "overwrite": "discarding the conflicting copies"}
     message = f"The mirror is now {activities.get(decision or '', 'rescanning all files')}."
     message += " Run `dynamo mirror wait` to wait for completion."
+    if "verified" in body:
+        message += " It no longer warns that the target may have sent deleted files back."
     if decision == "fetch":
         message += " Then run `dynamo mirror verify`, because the target may still differ."
     session.report_result(response, message)
@@ -265,19 +275,41 @@ def verify(
                 )
     message = totals.format_summary(has_read=content, has_repaired=repair)
     if repair or not totals.unresolved:
-        _recheck_warnings(client, mirrors, are_equal=not totals.unresolved)
+        _recheck_warnings(session, client, mirrors, are_equal=not totals.unresolved)
     if totals.unresolved:
         raise Failure(message)
     click.echo(message, err=True)
 
 
-def _recheck_warnings(client: NodeClient, mirrors: list[Json], *, are_equal: bool) -> None:
+def _has_unverifiable_gap(state: Json) -> bool:
+    """Return True if a mirror warns of missed deletes, but has found no surplus copy."""
+    return has_only_gap(state) and not state.get("gap_keys")
+
+
+def _recheck_warnings(
+    session: Session, client: NodeClient, mirrors: list[Json], *, are_equal: bool
+) -> None:
     """Request a rescan of the mirrors whose warnings a verification may have outdated."""
     states = _read_states(client, mirrors)
     for mirror in mirrors:
         state = states.get(_delivery_key(mirror), {})
-        if state.get("gap_keys") or (are_equal and (state.get("omissions") or state.get("gap_ms"))):
-            client.request("POST", f"{mirror_path(mirror)}/resume", body={"verified": are_equal})
+        # A deleted file that is back on both sides is no difference, so that warning stays.
+        is_verified = are_equal and not state.get("gap_ms")
+        if state.get("gap_keys") or state.get("held") or (are_equal and state.get("omissions")):
+            client.request("POST", f"{mirror_path(mirror)}/resume", body={"verified": is_verified})
+        elif state and _has_unverifiable_gap(state):
+            warn(escape_control_chars(_describe_gap(mirror, state)))
+    deadline = session.timing.now() + RECHECK_TIMEOUT_S
+    while are_equal and any(states.get(_delivery_key(each), {}).get("held") for each in mirrors):
+        if session.timing.now() >= deadline:
+            warn("The mirror reports the resolved conflicts until it has rescanned their files.")
+            return
+        session.timing.sleep(POLL_INTERVAL_S)
+        states = _read_states(client, mirrors)
+
+
+def _describe_gap(mirror: Json, state: Json) -> str:
+    return f"{_format_subject(mirror)} may have missed deletes. {state['last_error']}"
 
 
 @command.command("wait")
@@ -327,8 +359,7 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
             timing.sleep(POLL_INTERVAL_S)
     for mirror in mirrors:
         if has_only_gap(state := states[_delivery_key(mirror)]):
-            message = f"{_format_subject(mirror)} may have missed deletes. {state['last_error']}"
-            raise Failure(escape_control_chars(message))
+            raise Failure(escape_control_chars(_describe_gap(mirror, state)))
     message = _describe_completion(states.values(), samples)
     click.echo(escape_control_chars(message) if mirrors else "All mirrors are disabled.", err=True)
 

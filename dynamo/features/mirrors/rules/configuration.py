@@ -97,7 +97,7 @@ class MirrorRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """When an operator last requested a rescan."""
 
     verified_ms: int = 0
-    """When a verification without differences last cleared the omitted-metadata warning."""
+    """When an operator last cleared the warnings of omitted metadata and of returned files."""
 
     decision: Decision | None = None
     decided_ms: int = 0

@@ -5,6 +5,8 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 
+import attrs
+
 from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
 from dynamo.features.deliveries.rules.problems import (
     ProblemText,
@@ -33,6 +35,12 @@ _MESSAGES = TargetMessages(
     "the target. If it leaves any, delete them there yourself.",
 )
 
+_TWO_WAY_ADVICE = (
+    "If the target also mirrors to this bucket, deleted files may be back on both sides, and no "
+    "comparison finds those. Look for them, delete them again, and then end this warning with "
+    "`dynamo mirror resume BUCKET`."
+)
+
 
 def mirror_problems(deliveries: Statuses, now: float) -> Iterator[Problem]:
     """Yield the health problems of all mirrors. `now` is in Unix seconds."""
@@ -40,7 +48,9 @@ def mirror_problems(deliveries: Statuses, now: float) -> Iterator[Problem]:
     yield from (_conflict_problem(mirror) for mirror in mirrors if mirror.held)
     blocked_mirrors = (mirror for mirror in mirrors if mirror.deletes_wait_for)
     yield from problems_per_target(blocked_mirrors, "deletes_wait", _describe_damage, _MESSAGES)
-    yield from target_problems(mirrors, now, _MESSAGES)
+    yield from target_problems(
+        mirrors, now, attrs.evolve(_MESSAGES, after_gap=_advise_on_gaps(mirrors))
+    )
     lossy_mirrors = (mirror for mirror in mirrors if is_recent(mirror.missed_ms, now))
     yield from problems_per_target(lossy_mirrors, "lost_copies", _describe_lost_copies, _MESSAGES)
 
@@ -74,9 +84,15 @@ def _describe_damage(deliveries: Statuses, messages: TargetMessages) -> ProblemT
     return "holds deletes back, because the source cannot read a file", details, DAMAGE_REMEDY
 
 
+def _advise_on_gaps(mirrors: Statuses) -> str:
+    """Return the remedy for gaps. One without example keys may be that of a two-way mirror."""
+    may_have_files_back = any(mirror.gap_ms and not mirror.gap_keys for mirror in mirrors)
+    return _MESSAGES.after_gap + f" {_TWO_WAY_ADVICE}" * may_have_files_back
+
+
 def describe_gap(status: DeliveryStatus) -> str:
     """Explain to the operator that a mirror may have missed deletes, and what to do."""
-    remedy = _MESSAGES.after_gap.replace("BUCKET", shlex.join([status.bucket, status.mirror]))
+    remedy = _advise_on_gaps([status]).replace("BUCKET", shlex.join([status.bucket, status.mirror]))
     return f"{describe_missed_deletes([status])} {remedy}"
 
 
