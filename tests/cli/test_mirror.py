@@ -130,7 +130,7 @@ def test_only_a_resume_ends_that_warning(store, command, fields, is_ended):
 
 def test_a_verification_waits_until_resolved_conflicts_are_no_longer_reported(store):
     held = DeliveryStatus(bucket="docs", kind="copy", target="far", id="d", state="failing", held=1)
-    for _ in range(3):
+    for _ in range(5):
         reply = Reply(200, {"deliveries": [msgspec.to_builtins(held)]})
         store.prepare("GET /v1/buckets/docs/deliveries", reply)
     prepare_status(store, state="current")
