@@ -240,7 +240,12 @@ class MirrorSender:
 
     async def send(self, changes: Sequence[Change], permits: DeletePermits | None = None) -> None:
         """Replicate these files, skipping conflicts. Raise `FilesFailed` if any fail."""
-        await self.probe_target()
+        try:
+            await self.probe_target()
+        except DeliveryFailed:
+            # On its return, the target may send the file back, which supersedes the waiting delete.
+            await self._open_lock.run(self._record_late_delete, changes)
+            raise
         if permits is not None:
             permits.has_reached_target = True
         files = [
@@ -253,9 +258,7 @@ class MirrorSender:
             )
             for change in changes
         ]
-        if self._is_late and not self._findings.has_late_delete and self._may_delete(changes):
-            self._findings.late_delete_ms = self.replicator.coordinator.wall_ms()
-            await self._save_findings()
+        await self._record_late_delete(changes)
         mismatches = await self._sync_files(files, "follow")
         if gap_keys := [key for key, mismatch in mismatches.items() if mismatch.is_gap]:
             self._findings.add_gaps(gap_keys)
@@ -267,6 +270,14 @@ class MirrorSender:
         }
         if failures:
             raise FilesFailed(failures)
+
+    async def _record_late_delete(self, changes: Sequence[Change]) -> None:
+        findings = self._findings
+        is_tracked = findings.on_time_ms > self.replicator.mirror.deletes_since_ms
+        is_first = is_tracked and not findings.has_late_delete
+        if is_first and self._is_late and self._may_delete(changes):
+            findings.late_delete_ms = self.replicator.coordinator.wall_ms()
+            await self._save_findings()
 
     def _may_delete(self, changes: Sequence[Change]) -> bool:
         """Return True unless these are plain writes. Any change of a version may erase one."""

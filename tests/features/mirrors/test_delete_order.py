@@ -355,6 +355,30 @@ def test_a_late_write_is_no_gap_if_the_target_has_a_mirror():
     assert (here.deliveries()[0]["gap_ms"], list_keys(there)) == (0, ["a"])
 
 
+def test_a_late_delete_is_reported_although_its_file_is_back_before_it_is_sent(monkeypatch):
+    here, there = make_sites(1, 1)
+    here.mirror_to(there)
+    there.mirror_to(here)
+    there.put("a")
+    settle(here, there)
+
+    async def fail(*_, **__):
+        raise DeliveryFailed("The target is down.", is_down=True)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(replicator.Replicator, "find_capabilities", fail)
+        here.ask("DELETE", f"/{BUCKET}/a")
+        here.cluster.pass_time(3)
+        pass_days(here, 9)
+        here.restart()
+        here.cluster.pass_time(20)
+        here.put("a")
+        here.cluster.pass_time(3)
+    here.cluster.pass_time(90)
+    (status,) = here.deliveries()
+    assert (status["state"], "both sides" in status["last_error"]) == ("failing", True)
+
+
 def test_a_two_way_mirror_with_nothing_to_send_has_no_gap_after_a_long_pause():
     here, there = make_sites(1, 1)
     here.put("a")
