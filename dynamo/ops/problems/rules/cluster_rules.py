@@ -545,7 +545,8 @@ def _clock_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
 
 def _clock_skew_problem(about: str, message: str) -> Problem:
     impact = (
-        'File timestamps are wrong. In buckets with "conflicts": "latest" an old write may win.'
+        "Nodes use the time that a majority agrees on. Without one, file timestamps are wrong, and "
+        'in buckets with "conflicts": "latest" an old write may win.'
     )
     remedy = Remedy("Enable NTP on the machine.", "timedatectl set-ntp true")
     return Problem("clock_off", "warn", about, message, impact, (remedy,))
