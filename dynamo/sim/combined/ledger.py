@@ -24,7 +24,7 @@ class Excuse(Enum):
     REMOVED_WHILE_DOWN = "A node or disk is removed while down."
     DELETED_ON_ADVICE = "a client deletes it"
     DELETE_LOST = "A deleted file returns if no node has its tombstone or journal entry"
-    DELETE_ON_LATE_DISK = "if a newer disk returns after the purge"
+    DELETE_ON_LATE_DISK = "if the absent disk returns after the purge"
     JOURNAL_EXPIRED = "Files return whose deletes have left the purge journal."
     KEPT_BY_OPERATOR = "The files that it keeps can include deleted ones."
     MAJORITY_LOST = "Settings and revocations that only they had are lost."
