@@ -155,6 +155,27 @@ def test_a_locked_version_without_a_record_is_restored_as_advised(tmp_path, monk
     assert cluster.send_s3("DELETE", f"{FILE}?versionId={version_id}").status == 403
 
 
+def test_a_recovery_that_waits_for_a_locked_version_ends_with_its_restore(tmp_path, monkeypatch):
+    monkeypatch.setenv("DYNAMO_BACKUP_PASSPHRASE", "p" * 20)
+    monkeypatch.setattr(Request, "is_local", lambda _: True)
+    cluster = DamagedCluster("locked")
+    cluster.require(f"backup make {tmp_path}")
+    cluster.corrupt_last_record()
+    cluster.wait_for(cluster.list_losses)
+    cluster.run(2 * MUTUAL_WAIT_S)
+    recovery = cluster.world.node(cluster.owners[1]).background.disk_recovery
+    assert KEY in recovery.wait_reason()
+    assert "redundancy_degraded" in str(cluster.ask("/v1/problems"))
+    for path in OTHER_FILES:
+        assert cluster.call_s3("GET", path) == b"text"
+    (loss,) = cluster.list_losses()
+    *_, restore, _ = loss["do"]
+    cluster.require(restore["command"].removeprefix("dynamo ").replace("FOLDER", str(tmp_path)))
+    cluster.wait_for(lambda: cluster.ask("/v1/redundancy")["state"] == "healthy")
+    assert not recovery.is_restoring()
+    assert cluster.call_s3("GET", FILE) == BODY
+
+
 def test_a_lost_part_is_not_reported_as_the_intact_file_of_its_name():
     cluster = DamagedCluster("plain")
     response = cluster.call_s3("POST", f"{FILE}?uploads").decode()

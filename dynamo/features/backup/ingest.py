@@ -7,6 +7,8 @@ Unreadable versions are replaced in the same way.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import attrs
 from msgspec.structs import replace
 
@@ -55,7 +57,7 @@ from dynamo.kernel.model.formats.upload_names import part_key
 from dynamo.kernel.model.formats.versions import NULL, has_versions
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import EMPTY, Context, Record, Version, join_contexts
-from dynamo.kernel.wire.peer_messages import Read
+from dynamo.kernel.wire.peer_messages import Read, ReadReply
 from dynamo.kernel.wire.protocol import LARGE_CHUNKS
 from dynamo.runtime.byte_source import LARGE_READ, ByteSource
 from dynamo.runtime.outcomes import gather_in_batches, gather_outcomes
@@ -180,7 +182,7 @@ class RecordImporter:
         return RecordOutcome("restored" if indexes else "same")
 
     async def _read_existing(self, saved: SavedRecord) -> Record:
-        """Return the cluster's record, or `EMPTY` if it is corrupt on every owner."""
+        """Return the cluster's record, or `EMPTY` if it is corrupt on every owner that has it."""
         replicas = self.coordinator.replicas
         view = self.coordinator.view
         try:
@@ -190,7 +192,11 @@ class RecordImporter:
             copies = replicas.quorum_for(self.bucket, self._options, "read").n
             owners = view.ring.owners(view.ring.partition(request.bucket_id, request.key), copies)
             outcomes = await gather_outcomes(view.replica(name).call(request) for name in owners)
-            if all(not ok and result.check(Corrupt) for ok, result in outcomes):
+            # An owner that recovers its disk cannot get the record from a corrupt one.
+            if not all(ok for ok, _ in outcomes) and all(
+                _lacks_record(result, owners) if ok else result.check(Corrupt)
+                for ok, result in outcomes
+            ):
                 return EMPTY
             raise
         return lookup.record
@@ -297,6 +303,11 @@ class RecordImporter:
             is_counted=True,
         )
         await self.coordinator.put(PutRequest(self.bucket.name, key, upload, options=self._options))
+
+
+def _lacks_record(reply: ReadReply, owners: Sequence[str]) -> bool:
+    """Return True if an owner has no record, and expects none from a node that is no owner."""
+    return reply.record == EMPTY and set(reply.awaiting) <= set(owners)
 
 
 def _plan_repair(
