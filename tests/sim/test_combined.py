@@ -51,6 +51,8 @@ FOUND_BUGS = (
     1798990128,  # `aside restore` freed a file that one owner's tombstone then deleted.
     1798990193,  # `disk replace` gave up fragments whose records were on a missing volume.
     1799092150,  # The operator kept a copy whose fragments a restore had destroyed.
+    1799100679,  # Recoveries and a compaction waited for a lost record under object lock.
+    1799100702,  # Stores stayed apart after new machines and a moved seed.
     1799200118,  # The oracle counted a copy's chunks for a file that had lost its fragments.
     1799200193,  # It overlooked a lost record, because a restore had brought back the chunks.
     1799300098,  # An overwrite stayed hidden in a corrupt row that no owner could repair.

@@ -12,6 +12,7 @@ import pytest
 
 from dynamo.features.erasure_coding import evidence
 from dynamo.kernel.membership.cluster_clock import AgreedClock
+from dynamo.kernel.ring.recovery import PartitionPullTracker
 from dynamo.kernel.storage.records import purged_versions, row_keys
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.combined import overwrites, remedies, sizes, tolerance_check
@@ -225,6 +226,28 @@ def test_only_object_lock_excuses_a_lost_record_that_stays(monkeypatch, has_lock
     manual.cluster.request("n1", "POST", "/v1/background/scrub/hurry")
     manual.world.run_for(30)
     assert manual.await_health() == (has_locks and is_told)
+
+
+@pytest.mark.parametrize("is_stuck", [False, True])
+def test_a_lost_locked_record_excuses_only_the_recovery_that_it_blocks(monkeypatch, is_stuck):
+    monkeypatch.setattr(remedies, "RECOVERY_TIMEOUT_S", 30)
+    manual = ManualRun(2, attrs.evolve(PLAIN, is_versioned=True, has_locks=True))
+    write = next(
+        write
+        for write in manual.ledger.writes("stored")
+        if write.version_id and write.file.writes == [write]
+    )
+    key = write.file.key.encode() + b"\0#"
+    assert manual.drive.flip_record_bit(Random(1), lambda table, row, value: key in row)
+    if is_stuck:
+        monkeypatch.setattr(PartitionPullTracker, "mark_complete", lambda *_: None)
+    manual.take_step("empty_disk", hosts=("n2",))
+    manual.cluster.request("n1", "POST", "/v1/background/scrub/hurry")
+    manual.world.run_for(60)
+    problems = str(manual.cluster.get_json("n1", "/v1/problems"))
+    assert remedies.UNDELETABLE in problems
+    assert "Replicas have yet to be copied to n2." in problems
+    assert manual.await_health() != is_stuck
 
 
 def test_a_write_on_trial_may_expire():

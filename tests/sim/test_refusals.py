@@ -46,6 +46,7 @@ SEVERAL_MISTAKES = {
     "new machines, changed seeds": make_plan(
         1, *GROWTH, PlannedFault(8, "kill", ("n2", "n3"), 1), PlannedFault(8.1, "join", ("n4",))
     ),
+    "new machines, moved seed": make_plan(1, *GROWTH, PlannedFault(8, "move", ("n1",))),
     "new machines, wrong clocks": make_plan(
         1,
         *GROWTH,
@@ -68,6 +69,11 @@ AT_MOST_ONE_MISTAKE = {
         3, PlannedFault(0, "empty_disk", ("n2", "n3")), PlannedFault(0, "kill", ("n1",), 20)
     ),
     "new machines": make_plan(1, *GROWTH),
+    "new machines, earlier move": make_plan(
+        1,
+        PlannedFault(0, "move", ("n1",)),
+        *(attrs.evolve(step, at=step.at + 10) for step in GROWTH),
+    ),
     "missing volumes": make_plan(3, LATE_VOLUMES),
 }
 

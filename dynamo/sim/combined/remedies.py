@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import attrs
 
-from dynamo.kernel.hosts import host_of
+from dynamo.kernel.hosts import format_member, host_of
 from dynamo.kernel.membership.layout.host_processes import MISSED_ROTATION
 from dynamo.kernel.model.merge_conflicts import read_conflict
 from dynamo.kernel.ring.capacity import compute_headroom
@@ -35,6 +35,7 @@ from dynamo.sim.combined.plan import CHUNK_BYTES
 from dynamo.sim.combined.truth import DriveContents, has_content, is_recoverable
 from dynamo.sim.world.monitored_disk import READ_ERROR
 from dynamo.sim.world.plan import PlannedFault
+from dynamo.text.phrases import format_names
 
 POLL_S = 4.0
 
@@ -193,9 +194,15 @@ class SimulatedOperator:
         """Return what keeps the cluster from being healthy, in its own words, or ""."""
         cluster = self.cluster
         all_problems = self._read_problems()
-        has_damage = bool(self._list_damaged_writes()) or self._has_undeletable_loss(all_problems)
+        undeletable_writes = self._list_undeletable_writes(all_problems)
+        has_damage = bool(self._list_damaged_writes() or undeletable_writes)
         tolerated_codes = LASTING_PROBLEMS | (DAMAGE_PROBLEMS if has_damage else frozenset())
-        problems = [p for p in all_problems if p["code"] not in tolerated_codes]
+        problems = [
+            problem
+            for problem in all_problems
+            if problem["code"] not in tolerated_codes
+            and not (undeletable_writes and self._awaits_backup(problem, undeletable_writes))
+        ]
         if any(problem["severity"] != "note" for problem in problems):
             return _quote(problems)
         if not self.checks.check_redundancy_report(cluster.pick_host()) and not has_damage:
@@ -203,13 +210,38 @@ class SimulatedOperator:
             return f"Its redundancy is {report}. {_quote(problems)}"
         return cluster.describe_unfinished_change()
 
-    def _has_undeletable_loss(self, problems: list[Any]) -> bool:
-        """Return True if object lock keeps a version without a record, and the status says so."""
+    def _list_undeletable_writes(self, problems: list[Any]) -> list[Write]:
+        """Return the versions without a record that object lock keeps, if the status says so."""
         advice = " ".join(step["text"] for problem in problems for step in problem.get("do", ()))
-        return UNDELETABLE in advice and any(
-            write.version_id and write.file.bucket.has_locks
-            for write in self._list_recordless_writes()
-        )
+        writes = self._list_recordless_writes() if UNDELETABLE in advice else []
+        return [write for write in writes if write.version_id and write.file.bucket.has_locks]
+
+    def _awaits_backup(self, problem: Any, writes: list[Write]) -> bool:
+        """Return True if a problem has no other cause than the corrupt records of these writes."""
+        if problem["code"] == "compaction_blocked" and "is corrupt" in problem["means"]:
+            keys = {write.file.key.encode() for write in writes}
+            return any(
+                drive.corrupt_keys and drive.corrupt_keys <= keys
+                for drive in self.checks.read_drives()
+                if drive.member == problem["about"]
+            )
+        members = [name for name in self.cluster.world.running() if self._is_blocked(name, writes)]
+        names = format_names(set(map(format_member, members)))
+        return bool(members) and problem["says"] == f"Replicas have yet to be copied to {names}."
+
+    def _is_blocked(self, member: str, writes: list[Write]) -> bool:
+        """Return True if a member's disk recovery lacks only partitions of these writes."""
+        node = self.cluster.world.node(member)
+        buckets = node.kernel.storage.buckets
+        partitions = {
+            node.view.ring.partition(bucket.bucket_id, key)
+            for write in writes
+            if (bucket := buckets.get(write.file.bucket.name))
+            for key in self.checks.inspector.list_record_keys(write.number)
+        }
+        puller = node.background.disk_recovery.puller
+        missing = {pair[0] for pairs in puller.state.incomplete_pairs() for pair in pairs}
+        return "is corrupt" in puller.blocked_reason() and missing <= partitions
 
     def _follow(self, advice: str, *obstacles: BlockingFault) -> bool:
         """Apply the fixes that the advice calls for. Return True if any has succeeded."""

@@ -20,6 +20,8 @@ class Mistake(Enum):
     """A member started on an empty directory, because its volume was not mounted."""
     CHANGED_SEEDS = auto()
     """A node of a second store restarted with other seeds."""
+    MOVED_SEED = auto()
+    """A member runs at a new address, and a second store has its former one as a seed."""
     WRONG_CLOCK = auto()
     DUPLICATE_NODE = auto()
     """A clone or a replaced machine ran under the name of a member."""
@@ -34,6 +36,8 @@ class MistakeLog:
     mistakes: set[Mistake] = attrs.field(factory=set)
     _member_addresses: set[str] = attrs.field(factory=set)
     _first_seeds: dict[DataDirectory, tuple[str, ...]] = attrs.field(factory=dict)
+    _addresses: dict[DataDirectory, str] = attrs.field(factory=dict)
+    _former_addresses: set[str] = attrs.field(factory=set)
 
     @property
     def has_several(self) -> bool:
@@ -49,12 +53,16 @@ class MistakeLog:
         cluster = self.cluster
         if cluster.clock_error_s > CLOCK_ERROR_MAX_S:
             self.add(Mistake.WRONG_CLOCK)
+        second_store_seeds: set[str] = set()
         for host in cluster.running_hosts():
             view = cluster.world.node(host).view
             directory = cluster.directory_of(host)
             address = view.gossip.swim.me.address
             if directory.is_established:
                 self._member_addresses.add(address)
+                self._former_addresses.add(self._addresses.get(directory, address))
+                self._former_addresses.discard(address)
+                self._addresses[directory] = address
             elif host == trial_host:
                 self.add(Mistake.TRIAL_MACHINE)
             elif view.layout.version and not cluster.has_lineage(view.layout.lineage):
@@ -63,3 +71,6 @@ class MistakeLog:
                 seeds = view.readiness.history.seeds.seeds
                 if self._first_seeds.setdefault(directory, seeds) != seeds:
                     self.add(Mistake.CHANGED_SEEDS)
+                second_store_seeds.update(seeds)
+        if second_store_seeds & self._former_addresses:
+            self.add(Mistake.MOVED_SEED)
