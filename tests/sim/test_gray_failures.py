@@ -60,6 +60,10 @@ class GrayCluster:
     def list(self, name):
         return self.send(name, "GET", "/objects?limit=3")
 
+    def copy(self, name):
+        source = json.dumps({"bucket": "b", "key": str(self.rng.randrange(KEYS))}).encode()
+        return self.send(name, "POST", f"/copy/{next(self.write_numbers)}", source)
+
     def offer(self, operations, seconds, rate=40):
         """Send requests to all nodes. Return the sorted latencies through the healthy ones."""
         schedule = self.world.schedule
@@ -151,6 +155,16 @@ def test_listings_avoid_a_slow_node(size):
         cluster.offer([cluster.get, cluster.put], 3)
         latencies = cluster.offer([cluster.list, cluster.put, cluster.get], 3)
     assert latencies[int(0.9 * len(latencies))] < LIMIT_S
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("size", [3, 6])
+def test_copies_and_listings_do_not_wait_for_a_stalling_node(size):
+    cluster = GrayCluster(size, STRICT, CHUNKED)
+    with cluster.stalls():
+        latencies = cluster.offer([cluster.copy, cluster.list], 6)
+    assert latencies[int(0.9 * len(latencies))] < LIMIT_S
+    assert latencies[-1] < 0.3
 
 
 def test_a_distant_replica_gets_chunked_files_without_hints():

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from enum import IntEnum
+from math import inf
 
 import attrs
 from twisted.internet.interfaces import IReactorTime
@@ -16,6 +17,7 @@ from dynamo.kernel.coordinator.replica_lag import NO_LAG, LaggingHosts
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.quorum.hedging import JITTER_S, overdue_after_s
+from dynamo.kernel.quorum.latency import LOOKUP_COST
 
 
 class PreferenceTier(IntEnum):
@@ -93,6 +95,16 @@ class ReplicaSelector:
         latencies = self._expected_latencies(names)
         limit_s = overdue_after_s(min(latencies.values(), default=0.0))
         return [name for name, latency_s in latencies.items() if latency_s > limit_s]
+
+    def find_overdue(self, names: Collection[str]) -> set[str]:
+        """Return the peers that are unhealthy, or take longer than the fastest has lately.
+
+        Unlike `find_slow`, this finds a peer that has just stalled even if the others were slow.
+        """
+        latencies = self._expected_latencies(names)
+        limit_s = overdue_after_s(self.fastest_s(names, LOOKUP_COST))
+        peers = set(names) - {self._view.name}
+        return {name for name in peers if latencies.get(name, inf) > limit_s}
 
     def find_slow_host(self, names: Iterable[str]) -> Collection[str]:
         """Return the members of the one host that is slow compared with all others, if any."""

@@ -10,6 +10,8 @@ import pytest
 from dynamo.kernel.coordinator.bodies.downloads import CHUNK_HEDGE_DELAY_S
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.quorum.hedging import BUDGET_MAX
+from dynamo.kernel.quorum.latency import LOOKUP_COST
+from dynamo.runtime.memory_budget import SPARE_FRACTION
 from tests.support.cluster import API_PORT
 from tests.support.s3 import BUCKET, S3Cluster
 
@@ -61,6 +63,13 @@ def time_request(store, request):
     return store.reactor.seconds() - started_at
 
 
+def make_slow(store, name, delay_s):
+    """Delay the messages between n1 and a node, and let n1 know of that."""
+    link = store.cluster.link("n1", name)
+    link.delay = delay_s
+    link.estimate.pending.append((store.reactor.seconds() - delay_s, LOOKUP_COST))
+
+
 def owners_of(store, key):
     node = store.cluster.nodes["n1"]
     ring = node.view.ring
@@ -73,6 +82,8 @@ def owners_of(store, key):
 def test_a_request_does_not_wait_for_a_hanging_node(slow, name, is_versioned):
     store = make_store(is_versioned=is_versioned)
     store.cluster.link("n1", slow).hang = True
+    if name in ("copy", "move", "complete"):
+        make_slow(store, slow, 1)
     assert time_request(store, REQUESTS[name]) < LIMIT_S
 
 
@@ -80,7 +91,7 @@ def test_a_request_does_not_wait_for_a_hanging_node(slow, name, is_versioned):
 def test_a_slow_node_gets_the_file_after_the_response_and_frees_it_after_its_delete(write):
     store = make_store(6)
     slow = next(n for n in owners_of(store, "target") if n != "n1")
-    store.cluster.link("n1", slow).delay = 0.3
+    make_slow(store, slow, 0.3)
     assert time_request(store, write) < LIMIT_S
     assert store.ask("DELETE", f"/{BUCKET}/source").status == 204
     store.cluster.pass_time(10)
@@ -94,7 +105,7 @@ def test_a_slow_node_gets_the_file_after_the_response_and_frees_it_after_its_del
 
 def test_the_lease_of_a_copy_lasts_as_long_as_its_transfer():
     store = make_store()
-    store.cluster.link("n1", "n2").delay = 0.3
+    make_slow(store, "n2", 0.3)
     pins = store.cluster.nodes["n3"].records.pins
     assert time_request(store, copy) < 0.3
     assert pins.has_readers
@@ -108,9 +119,33 @@ def test_the_transfer_to_a_slow_node_ends_after_the_request_timeout():
     store.cluster.link("n1", "n2").down = True
     store.put("source", Random(2).randbytes(8 * CHUNK_BYTES))
     store.cluster.link("n1", "n2").down = False
-    store.cluster.link("n1", "n2").delay = 0.5
+    make_slow(store, "n2", 0.5)
     assert time_request(store, copy) < LIMIT_S
     store.cluster.pass_time(4)
+    assert not store.cluster.nodes["n3"].records.pins.has_readers
+
+
+def test_a_copy_waits_for_a_target_that_is_behind_but_not_slow():
+    store = make_store(6)
+    target = next(n for n in owners_of(store, "target") if n not in owners_of(store, "source"))
+    entry = next(name for name in store.cluster.nodes if name != target)
+    store.cluster.link(entry, target).chunk_delay = 0.05
+    headers = {"x-amz-copy-source": f"{BUCKET}/source"}
+    assert store.ask("PUT", f"/{BUCKET}/target", headers=headers, at=entry).status == 200
+    assert len(store.cluster.nodes[target].chunks.stored) == 3
+
+
+def test_the_transfer_to_a_slow_node_ends_when_memory_is_short():
+    store = S3Cluster()
+    store.make_bucket()
+    store.cluster.link("n1", "n2").down = True
+    store.put("source", BODY)
+    store.cluster.link("n1", "n2").down = False
+    make_slow(store, "n2", 0.3)
+    assert time_request(store, copy) < 0.3
+    budget = store.cluster.nodes["n1"].coordinator.bodies.budget
+    budget.hold(int(SPARE_FRACTION * budget.limit))
+    store.cluster.pass_time(0.8)
     assert not store.cluster.nodes["n3"].records.pins.has_readers
 
 

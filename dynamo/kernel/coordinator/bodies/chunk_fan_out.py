@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from itertools import chain, filterfalse
+from itertools import chain
 from math import inf
 from typing import Any, NamedTuple
 
@@ -205,7 +205,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         """Copy existing chunks from `source` to the targets that lack them, then `complete`.
 
         A target that is not in `trusted_names` verifies those that it already has. Stragglers get
-        `timeout` more seconds, so that they hold back no ring change. Handoff does the rest.
+        only spare memory, and `timeout` more seconds, so that they hold back no ring change.
         """
         self._shared_chunks = _SharedChunks(digests, source, trusted_names)
         for target in list(self._active.values()):
@@ -267,12 +267,16 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
 
         await self.wait(timeout_s, lambda: not find_stragglers() or can_finish_alone())
         selector = ReplicaSelector(self._view, self.clock)
-        slow_names = set(selector.find_slow(self._active))
-        slow_names.update(filterfalse(self._view.is_healthy, self._active))
-        delay_s = overdue_after_s(selector.fastest_s(self._active, LOOKUP_COST))
-        await self.wait(
-            min(delay_s, deadline - self.clock.seconds()), lambda: find_stragglers() <= slow_names
-        )
+
+        def are_all_overdue() -> bool:
+            stragglers = find_stragglers()
+            return not stragglers or stragglers <= selector.find_overdue(self._active)
+
+        while not are_all_overdue() and (remaining_s := deadline - self.clock.seconds()) > 0:
+            delay_s = overdue_after_s(selector.fastest_s(self._active, LOOKUP_COST))
+            await self.wait(min(delay_s, remaining_s), are_all_overdue)
+            if self._shared_chunks is None:
+                break  # In a copy, even a fast target may still lack many chunks.
 
     def when_delivered(self, name: str) -> Deferred[None]:
         """Fire when no more chunks of the completed upload are on their way to this node."""
@@ -349,7 +353,7 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
         unverified_digests = dict.fromkeys(digests if verifies else ())
 
         def record_progress() -> None:
-            if self._discarded_digests or self.clock.seconds() > self._backfills_end_at:
+            if self._discarded_digests or not self._may_backfill():
                 raise CancelledError
             self._response_count += 1
 
@@ -392,6 +396,12 @@ class ChunkFanOut(ScatterGather[_RequestId, None]):
     def _has_spare_memory(self) -> bool:
         budget = self._budget
         return not budget.streams_waiting and budget.used <= SPARE_FRACTION * budget.limit
+
+    def _may_backfill(self) -> bool:
+        """Return False if a straggler of a completed upload should be left to handoff."""
+        return not self.is_complete or (
+            self._has_spare_memory() and self.clock.seconds() <= self._backfills_end_at
+        )
 
     def _can_take_chunk(self, target: _Target) -> bool:
         window = target.window
