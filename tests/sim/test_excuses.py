@@ -17,7 +17,7 @@ from dynamo.kernel.storage.records import purged_versions, row_keys
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.combined import overwrites, remedies, sizes, tolerance_check
 from dynamo.sim.combined.ledger import WRITE_META, ClientFile, Excuse, Write
-from dynamo.sim.combined.plan import CHUNK_BYTES, DAY_S, draw
+from dynamo.sim.combined.plan import CHUNK_BYTES, DAY_S
 from dynamo.sim.combined.run import CombinedRun, make_settings
 from dynamo.sim.oracle.erasure_coding import ErasureCodingChecker
 from dynamo.sim.run import run
@@ -194,20 +194,28 @@ def test_only_a_repeated_generation_excuses_a_file_on_an_evicted_node(monkeypatc
     assert second.return_excuse is (Excuse.DELETE_ON_LATE_DISK if is_newer else None)
 
 
-def test_the_operator_deletes_no_lost_copy_that_no_fault_explains(monkeypatch):
-    """A restore destroys the fragments of a copy. Without that cause, the run must fail."""
-    await_health = remedies.SimulatedOperator.await_health
-
-    def forget_causes(operator):
-        for write in operator.ledger.writes():
-            write.loss_excuse = None
-        return await_health(operator)
-
-    monkeypatch.setattr(remedies.SimulatedOperator, "await_health", forget_causes)
-    monkeypatch.setattr(remedies, "RECOVERY_TIMEOUT_S", remedies.STUCK_S + 30)
-    violations = run(draw(1799092150)).tally.violations
-    (message,) = (violation.message for violation in violations if violation.invariant == "I15")
-    assert "[files_lost]" in message
+@pytest.mark.parametrize(("has_cause", "is_served"), [(True, False), (False, False), (True, True)])
+def test_the_operator_deletes_no_lost_copy_that_no_fault_explains(
+    monkeypatch, has_cause, is_served
+):
+    """The status reports a file as lost, whose content only another file seems to have."""
+    monkeypatch.setattr(remedies, "STUCK_S", 0)
+    monkeypatch.setattr(remedies, "RECOVERY_TIMEOUT_S", 20)
+    manual = ManualRun(1, PLAIN)
+    write = next(manual.list_large_writes())
+    write.loss_excuse = Excuse.LAST_COPY_LOST if has_cause else None
+    loss = {"code": "files_lost", "severity": "bad", "says": f"such as {write.file.key!r}."}
+    monkeypatch.setattr(
+        remedies.SimulatedOperator,
+        "_read_problems",
+        lambda _: [] if write.loss_excuse is Excuse.DELETED_ON_ADVICE else [loss],
+    )
+    monkeypatch.setattr(type(manual.checks.inspector), "is_self_sufficient", lambda *_: False)
+    if not is_served:
+        monkeypatch.setattr(remedies, "list_served", lambda *_: [])
+    is_deleted = has_cause and not is_served
+    assert manual.await_health() == is_deleted
+    assert manual.list_violations() == ([] if is_deleted else ["I15"])
 
 
 @pytest.mark.parametrize(("has_locks", "is_told"), [(True, True), (True, False), (False, True)])
