@@ -150,7 +150,7 @@ def judge_meeting(first: Store, second: Store, kept_lineage: int = 0) -> Merge |
 
 def _doubt_usage(store: Store) -> Store:
     """After an earlier merge, any bucket may have files on a node that has not joined the ring."""
-    if not store.table.has_merged:
+    if not store.table.has_merged_files:
         return store
     return attrs.evolve(store, table=store.table._replace(used_ids=None))
 

@@ -91,6 +91,10 @@ class ClusterTable(NamedTuple):
 
     @property
     def has_merged(self) -> bool:
+        return any(name.startswith(MERGE_PREFIX) for name in self.states)
+
+    @property
+    def has_merged_files(self) -> bool:
         """True after a merge in which either store may have had files."""
         return any(
             name.startswith(MERGE_PREFIX) and not state.properties.entry.endswith(_NO_FILES)
