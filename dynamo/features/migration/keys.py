@@ -26,4 +26,11 @@ async def compare_key(keys: AccessKeyManager, source_key: KeyToCompare) -> KeyCo
         differences.append("status")
     if source_key.expires_s != (key.expires_ms and key.expires_ms // 1000):
         differences.append("expiry")
-    return KeyComparison("exists", differences)
+    is_imported = bool(key.imported_secret)
+    if "secret" not in differences:
+        is_outdated = source_key.is_disabled
+    elif is_imported and not source_key.is_disabled:
+        is_outdated = keys.unseal(source_key.id, key.imported_secret) == secret  # Not rotated here.
+    else:
+        is_outdated = is_imported
+    return KeyComparison("exists", differences, is_outdated and not key.is_disabled)

@@ -141,7 +141,9 @@ class SettingsConverter:
         if is_new_policy and not self.is_minio and parse_new_policy(text, self.bucket).is_public:
             raise UnsupportedFeature(
                 "It allows public access, which the source may block, also for a whole account. "
-                "If the bucket should be public, set the policy here."
+                "If the bucket should be public, set the policy here. It applies at once, so "
+                "first set the source's public access block here, if it has one. With "
+                "--accept-loss, the whole policy stays behind, including any Deny."
             )
 
     def _convert_document(self, name: str, document: bytes) -> str:

@@ -407,10 +407,13 @@ class MirrorSender:
         """Count as late if the feed position or the backlog shows a lag that was not recorded."""
         since_ms = self.replicator.mirror.deletes_since_ms
         is_far_behind = status.behind_s > LATE_SHARE * self.replicator.keep_s
-        if self._is_past_unknown and (status.gap_ms > since_ms or is_far_behind):
+        now_ms = self.replicator.coordinator.wall_ms()
+        # After an older gap, the operator has been warned, and may have kept copies on purpose.
+        has_recent_gap = status.gap_ms > since_ms and is_recent(status.gap_ms, now_ms / 1000)
+        if self._is_past_unknown and (has_recent_gap or is_far_behind):
             self._is_past_unknown = False
             self._findings.on_time_ms = since_ms + 1
-            self._findings.late_delete_ms = self.replicator.coordinator.wall_ms()
+            self._findings.late_delete_ms = now_ms
             self.audit_at = -inf  # The audit step saves the findings.
 
     def _begin_round(self) -> None:

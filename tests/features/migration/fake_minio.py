@@ -92,6 +92,9 @@ class FakeMinio:
         self.users = dict[str, dict]()
         """The policy of each user, whose secret is its name followed by `-secret`."""
 
+        self.user_changes = dict[str, dict]()
+        """The fields of a user's export that differ from the usual ones."""
+
         self.accounts = dict[str, str]()
         """The user of each service account."""
 
@@ -233,7 +236,11 @@ class FakeMinio:
                     for name, user in self.accounts.items()
                 },
                 "policies": self.users,
-                "users": {n: {"secretKey": f"{n}-secret", "status": "enabled"} for n in self.users},
+                "users": {
+                    n: {"secretKey": f"{n}-secret", "status": "enabled"}
+                    | self.user_changes.get(n, {})
+                    for n in self.users
+                },
                 "user_mappings": {name: {"policy": name} for name in self.users},
             }
             files = {f"iam-assets/{n}.json": json.dumps(part).encode() for n, part in parts.items()}

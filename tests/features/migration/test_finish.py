@@ -591,6 +591,48 @@ def test_a_key_that_would_not_work_is_a_loss(plain, name, more, message):
     assert plain.bucket().put("a", b"1").status == 200
 
 
+@pytest.mark.parametrize("is_accepted", [False, True])
+@pytest.mark.parametrize("change", [{"status": "disabled"}, {"secretKey": "another-secret"}])
+def test_a_key_that_no_longer_works_in_minio_blocks_the_finish(plain, change, is_accepted):
+    refused_name = "x" * 300
+    plain.minio.users = dict.fromkeys(("eve", refused_name), policy(statement("Allow", "box/*")))
+    plain.run("--finish", status=1)
+    del plain.minio.users[refused_name]
+    plain.minio.user_changes["eve"] = change
+    for words in ("--dry-run", "--finish"):
+        assert "`dynamo key rm eve`" in plain.run(words, status=1)
+    assert plain.bucket().put("a", b"1").status == 409
+    if not is_accepted:
+        plain.site.admin("DELETE /v1/keys/eve")
+    plain.run("--finish --accept-loss" if is_accepted else "--finish")
+    assert plain.bucket().put("a", b"1").status == 200
+    assert plain.site.call("GET /box/a", token="eve.eve-secret").status == (
+        200 if is_accepted else 403
+    )
+
+
+def test_a_key_that_was_rotated_here_does_not_block_a_later_finish(plain):
+    plain.minio.users = {"eve": policy(statement("Allow", "box/*"))}
+    plain.run("--finish")
+    assert plain.site.admin("POST /v1/keys/eve/rotate", {"overlap": 0}).status == 200
+    plain.minio.add_bucket("other")
+    assert "has another secret, and is kept" in plain.run("--finish")
+    assert plain.bucket("other").put("a", b"1").status == 200
+
+
+@pytest.mark.parametrize(("resource", "status"), [("box/*", 0), ("box/a", 1)])
+def test_a_policy_that_is_set_here_may_differ_in_its_formatting(plain, resource, status):
+    theirs, ours = (policy(statement("Allow", r, Principal="*")) for r in ("box/*", resource))
+    plain.minio.is_minio = False
+    plain.minio.buckets["box"].documents["policy"] = json.dumps(theirs).encode()
+    advice = plain.run("--finish", status=1)
+    assert "first set the source's public access block" in advice
+    assert "including any Deny" in advice
+    document = json.dumps(ours, indent=2, sort_keys=True).encode()
+    assert plain.site.call("PUT /box?policy", document).status == 204
+    assert ("has its own here" in plain.run("--finish", status)) == bool(status)
+
+
 def test_a_lifecycle_rule_may_filter_by_an_empty_tag(plain):
     rules = EXPIRY.replace(b"<Prefix>old</Prefix>", b"<Tag><Key>old</Key></Tag>")
     plain.minio.buckets["box"].documents["lifecycle"] = rules

@@ -15,6 +15,7 @@ from dynamo.features.mirrors.rules.audit_findings import AuditFindings
 from dynamo.features.mirrors.rules.configuration import MirrorRule, mirrors_of, replace_mirrors
 from dynamo.features.mirrors.rules.problems import describe_gap, mirror_problems
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient
+from dynamo.features.mirrors.sender import MirrorSender
 from dynamo.features.mirrors.stored_state import MirrorStateStore
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.versions import VERSIONING
@@ -333,6 +334,35 @@ def test_a_lag_from_before_the_upgrade_is_a_gap(protocol, monkeypatch, is_late):
     here.put("b", b"intact")
     here.cluster.pass_time(30)
     assert (here.deliveries()[0]["gap_keys"], list_keys(there)) == (["a"] * is_late, ["a", "b"])
+
+
+@pytest.mark.parametrize(("age_hours", "gap_keys"), [(1, ["a"]), (48, [])])
+def test_only_a_recent_gap_from_before_the_upgrade_counts(monkeypatch, age_hours, gap_keys):
+    save, track_lag = MirrorStateStore.save_findings, MirrorSender.track_lag
+
+    async def save_as_release_0_12(store, findings: AuditFindings):
+        await save(store, msgspec.structs.replace(findings, on_time_ms=0))
+
+    here, there = make_sites(1, 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(MirrorStateStore, "save_findings", save_as_release_0_12)
+        here.put("a")
+        here.mirror_to(there, deletes=False)
+        settle(here)
+        here.ask("DELETE", f"/{BUCKET}/a")
+        here.cluster.pass_time(3)
+        here.mirror_to(there, deletes=True)
+        settle(here)
+        pass_days(here, 9)
+    gap_ms = here.cluster.wall_ms() - age_hours * 3_600_000
+
+    def track_with_stored_gap(sender, status):
+        track_lag(sender, msgspec.structs.replace(status, gap_ms=gap_ms))
+
+    monkeypatch.setattr(MirrorSender, "track_lag", track_with_stored_gap)
+    here.restart()
+    here.cluster.pass_time(40)
+    assert (here.deliveries()[0]["gap_keys"], list_keys(there)) == (gap_keys, ["a"])
 
 
 def test_the_advice_for_a_gap_without_surplus_copies_names_both_sides():

@@ -123,6 +123,8 @@ class KeyTransfer:
             None if expires_s is None else int(expires_s),
         )
         found = self.target.migrations.send("keys", request, KeyComparison)
+        if found.is_outdated:
+            self.report.add_loss(_describe_outdated_key(key))
         if found.differences:
             names = format_names(found.differences)
             return PlannedKey(key, "differs", f"The key here has another {names}, and is kept.")
@@ -179,6 +181,16 @@ class KeyTransfer:
                 self.report.add_loss(f"{key_id}: Not added. {planned.reason}")
             elif planned.reason:
                 self.report.warn(f"{key_id}: {planned.reason}")
+
+
+def _describe_outdated_key(key: ExportedKey) -> str:
+    advice = f"revoke it with `dynamo key rm {quote(key.id)}`"
+    if key.disabled:
+        return f"{key.id}: It no longer works in MinIO, but keeps its access here, so {advice}."
+    return (
+        f"{key.id}: MinIO has another secret for it, but the one that was imported still works "
+        f"here. Update the key with `dynamo key import`, or {advice}."
+    )
 
 
 def _follow_user(account: PlannedKey, user: PlannedKey) -> None:

@@ -191,6 +191,8 @@ class KeyToCompare(msgspec.Struct, frozen=True):
 class KeyComparison(msgspec.Struct, frozen=True):
     status: Literal["missing", "revoked", "exists"]
     differences: list[str] = []
+    is_outdated: bool = False
+    """True if the key works here with a secret that the source has disabled or replaced."""
 
 
 def digest_secret(secret: str, salt: bytes) -> bytes:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Annotated
 
 import msgspec
 
+from dynamo.features.access.rules.bucket_rules import POLICY
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.migration import MIGRATION_RUN, MIGRATION_STATE
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
@@ -111,6 +113,13 @@ def choose_settings(
         if old is None or name == VERSIONING or copied.get(name) == digest_setting(old):
             changes[name] = new
             digests[name] = digest_setting(new)
-        elif new is not None:
+        elif new is not None and not (name == POLICY and _is_same_json(str(old), str(new))):
             kept_names.append(name)
     return changes, digests, kept_names
+
+
+def _is_same_json(first: str, second: str) -> bool:
+    try:
+        return bool(json.loads(first) == json.loads(second))
+    except ValueError:
+        return False
