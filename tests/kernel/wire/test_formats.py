@@ -41,6 +41,7 @@ RELEASED = {
     "protocol 11": "851ec1e06b351c3e",
     "protocol 12": NO_LINES,
     "protocol 13": "fdb154f3aceb0c1d",
+    "protocol 14": "576446dc9bd9464a",
 }
 """The hash of each part of the table that a release has. Only a new name for a class or a field may
 change one."""
