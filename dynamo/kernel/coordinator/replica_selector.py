@@ -36,7 +36,8 @@ class ReplicaSelector:
     def rank(self, names: Collection[str]) -> list[str]:
         """Return each node once, by `PreferenceTier`. Equal nodes keep their order.
 
-        Slow peers are sorted by latency. Among the others, those with a pending batch come first.
+        Slow peers are sorted by latency. Among the others, one that has just stalled comes last,
+        and one with a pending batch first.
         Unhealthy nodes stay, because one may be up after all, and the only one with the file.
         """
         view = self._view
@@ -59,7 +60,8 @@ class ReplicaSelector:
                     if zones.get(name) == zone
                     else PreferenceTier.OTHER_ZONE
                 )
-                ranks[name] = (tier, not view.replica(name).is_batching)
+                has_stalled = latencies[name] > JITTER_S and name in self.find_overdue([name])
+                ranks[name] = (tier, 2 if has_stalled else not view.replica(name).is_batching)
         return sorted(ranks, key=ranks.__getitem__)
 
     def prefer_current(self, names: list[str], lagging: LaggingHosts) -> None:

@@ -66,3 +66,13 @@ def test_a_stall_counts_before_it_ends_and_is_forgotten_only_with_time():
     assert view.selector.rank(ZONES) == FAR_FIRST
     view.clock.advance(15)
     assert view.selector.rank(ZONES) == NEAR_FIRST
+
+
+def test_a_peer_that_has_just_stalled_comes_after_one_that_was_slow_earlier():
+    view = View()
+    view.ring = Ring([RingMember(name, "a") for name in ZONES], 4, 3)
+    view.respond("near", 0.2)
+    view.latencies["far"].pending.append((0, LOOKUP_COST))
+    assert view.selector.rank(ZONES) == FAR_FIRST
+    view.clock.advance(0.15)
+    assert view.selector.rank(ZONES) == NEAR_FIRST
