@@ -599,11 +599,14 @@ def test_a_key_that_no_longer_works_in_minio_blocks_the_finish(plain, change, is
     plain.run("--finish", status=1)
     del plain.minio.users[refused_name]
     plain.minio.user_changes["eve"] = change
+    command = "rm eve" if "status" in change else "rotate eve --secret -"
     for words in ("--dry-run", "--finish"):
-        assert "`dynamo key rm eve`" in plain.run(words, status=1)
+        assert f"`dynamo key {command}`" in plain.run(words, status=1)
     assert plain.bucket().put("a", b"1").status == 409
-    if not is_accepted:
+    if not is_accepted and "status" in change:
         plain.site.admin("DELETE /v1/keys/eve")
+    elif not is_accepted:
+        plain.site.admin("POST /v1/keys/eve/rotate", {"secret": change["secretKey"]})
     plain.run("--finish --accept-loss" if is_accepted else "--finish")
     assert plain.bucket().put("a", b"1").status == 200
     assert plain.site.call("GET /box/a", token="eve.eve-secret").status == (

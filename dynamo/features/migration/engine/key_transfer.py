@@ -184,12 +184,17 @@ class KeyTransfer:
 
 
 def _describe_outdated_key(key: ExportedKey) -> str:
-    advice = f"revoke it with `dynamo key rm {quote(key.id)}`"
+    key_id = quote(key.id)
     if key.disabled:
-        return f"{key.id}: It no longer works in MinIO, but keeps its access here, so {advice}."
+        return (
+            f"{key.id}: It no longer works in MinIO, but keeps its access here. If you disabled it "
+            "only to stop its writes, or the key here belongs to another MinIO, add --accept-loss. "
+            f"Otherwise revoke it with `dynamo key rm {key_id}`."
+        )
     return (
         f"{key.id}: MinIO has another secret for it, but the one that was imported still works "
-        f"here. Update the key with `dynamo key import`, or {advice}."
+        "here. If the key here belongs to another MinIO, add --accept-loss. Otherwise give it the "
+        f"new secret with `dynamo key rotate {key_id} --secret -`."
     )
 
 
