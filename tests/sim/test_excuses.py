@@ -51,6 +51,7 @@ class ManualRun(CombinedRun):
         )
         super().__init__(plan, self.world, InvariantTally())
         self.cluster = self._cluster
+        self.client = self._client
         self.checks = self._checks
         self.ledger = self._ledger
         self.drive = self.cluster.drives["n1"]
@@ -102,6 +103,9 @@ class ManualRun(CombinedRun):
 
     def restore_set_aside(self) -> list[Write]:
         return self._operator.restore_set_aside()
+
+    def check_restored(self, write: Write) -> None:
+        self._final_check.check_restored([write])
 
     def list_violations(self) -> list[str]:
         return [violation.invariant for violation in self._tally.violations]
@@ -339,6 +343,39 @@ def test_only_a_fault_of_the_clocks_excuses_an_early_purge(monkeypatch, has_faul
     manual.world.run_for(20)
     assert not manual.checks.read_drives()[0].writes
     assert set(manual.list_violations()) == (set() if has_fault else {"I26"})
+
+
+@pytest.mark.parametrize("has_restore", [False, True])
+def test_only_a_restore_excuses_a_deleted_file_of_a_purged_bucket(has_restore):
+    manual = ManualRun(1, attrs.evolve(PLAIN, name="deletable"))
+    write = next(manual.ledger.writes("stored"))
+    snapshot = manual.drive.snapshot_live()
+    manual.take_step("snapshot")
+    manual.world.schedule.wait(manual.client.delete(write))
+    manual.take_step("delete_bucket")
+    manual.take_step("purge")
+    manual.world.run_for(10)
+    assert not manual.checks.inspector.has_removal(write.number, manual.checks.read_drives())
+    if has_restore:
+        manual.take_step("restore")
+    else:
+        manual.cluster.kill("n1")
+        manual.drive.roll_back(snapshot)  # The oracle knows of no fault.
+    manual.world.run_for(15)
+    manual.check_files()
+    assert manual.checks.excused["delete lost"] == has_restore
+    assert bool(manual.list_violations()) != has_restore
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_a_restored_version_must_be_served_even_if_it_was_never_acknowledged(is_stored):
+    manual = ManualRun(1, attrs.evolve(PLAIN, is_versioned=True))
+    write = next(write for write in manual.ledger.writes("stored") if not write.file.has_marker)
+    if not is_stored:
+        assert manual.world.schedule.wait(manual.client.erase("n1", write))
+    write.state, write.version_id = "uncertain", ""
+    manual.check_restored(write)
+    assert manual.list_violations() == ([] if is_stored else ["I1"])
 
 
 @pytest.mark.parametrize("has_restore", [False, True])

@@ -287,6 +287,8 @@ class DurabilityChecker:
         if write.informed_hosts or inspector.has_removal(number, drives_before):
             write.informed_hosts -= hosts
             self._assess_removal(write, drives)
+        elif self._has_lost_purge(write) and not inspector.has_removal(number, drives):
+            self._lost_removals[write] = Excuse.DELETE_LOST
         # The check of a removal knows neither of a write that has one replica, nor of other faults.
         is_excusable = cause != "removal" or write.file.bucket.w == 1 or write.damaged_at > -inf
         if not is_excusable or write.stored_at == inf:
@@ -345,6 +347,11 @@ class DurabilityChecker:
 
     def _is_being_purged(self, write: Write) -> bool:
         return write.file.bucket.name == "deletable" and bool(self._ledger.purges)
+
+    def _has_lost_purge(self, write: Write) -> bool:
+        """Return True if faults have undone a bucket's purge, which erased a write's tombstone."""
+        is_undone = any(purge.is_destroyed for purge in self._ledger.purges)
+        return write.state == "removed" and self._is_being_purged(write) and is_undone
 
     def check_redundancy_report(self, host: str) -> bool:
         """Check the redundancy that a node reports. Return True if it is healthy.

@@ -139,7 +139,10 @@ class FinalCheck:
     def check_restored(self, writes: list[Write]) -> None:
         """Check that the writes which `aside restore` has put back are served."""
         for write in writes:
-            request = self.client.read(self.cluster.pick_host(), write)
+            # The client has not learned the version id of an unacknowledged write.
+            version_id = write.version_id or self.checks.inspector.find_version_id(write.number)
+            version = attrs.evolve(write, version_id=version_id)
+            request = self.client.read(self.cluster.pick_host(), version)
             served = list_served(write.file, self.cluster.world.schedule.wait(request))
             is_lost = not (served or write.file.has_marker)
             self.checks.judge("I1", is_lost, None, write, "is missing after `aside restore`")
