@@ -107,6 +107,13 @@ class ManualRun(CombinedRun):
     def check_restored(self, write: Write) -> None:
         self._final_check.check_restored([write])
 
+    def awaits_freeing(self, write: Write) -> bool:
+        """Return True if the operator would wait for n1 to free the chunks of a deleted write."""
+        self.drive.bytes_max = 1
+        description = self._operator.describe_unfreed()
+        self.drive.bytes_max = None
+        return str(write) in description
+
     def list_violations(self) -> list[str]:
         return [violation.invariant for violation in self._tally.violations]
 
@@ -291,6 +298,7 @@ def test_a_repaired_row_excuses_only_its_own_chunks_and_only_until_a_restart():
     manual.delete(damaged)
     assert manual.leak_chunk(other) is None
     assert manual.leak_chunk(damaged) is Excuse.CORRUPT_ROW
+    assert (manual.awaits_freeing(other), manual.awaits_freeing(damaged)) == (True, False)
     manual.cluster.kill("n1")
     manual.world.run_for(2)
     assert manual.leak_chunk(damaged) is None

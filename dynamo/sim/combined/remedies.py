@@ -90,7 +90,7 @@ class SimulatedOperator:
             on_poll()
             advice = self._read_advice(is_stalled=world.elapsed() - last_fix_at >= STALLED_S)
             if world.elapsed() > min(last_fix_at + STUCK_S, deadline):
-                change = f"{cluster.describe_unfinished_change()}. {self._describe_unfreed()}"
+                change = f"{cluster.describe_unfinished_change()}. {self.describe_unfreed()}"
                 message = f"A change is stuck: {change} The cluster says: {advice or 'nothing'}"
                 self.checks.record_check("I28", message)
                 return False
@@ -432,7 +432,7 @@ class SimulatedOperator:
             pattern = f"{write.file}'[^.]* cannot be copied: its record on [^.]* is corrupt"
             yield BlockingFault(pattern, partial(self._discard, write))
         # Delete no more files until the previous deletes have freed their space.
-        if self._list_full_members() and not self._describe_unfreed():
+        if self._list_full_members() and not self.describe_unfreed():
             yield BlockingFault(r"\b(full|space|room|free)\b", self._free_space)
 
     def _discard(self, write: Write) -> bool:
@@ -470,7 +470,7 @@ class SimulatedOperator:
             < required_bytes + compute_headroom(drives[name].bytes_max or 0)
         ]
 
-    def _describe_unfreed(self) -> str:
+    def describe_unfreed(self) -> str:
         inspector = self.checks.inspector
         drives = {name: self.cluster.drives[name] for name in self._list_full_members()}
         for drive in inspector.written_contents(drives):
@@ -492,7 +492,7 @@ class SimulatedOperator:
             return False  # Only the operator discards it.
         if write.number not in drive.writes:
             pins = self.cluster.world.node(drive.member).kernel.storage.records.pins
-            if self._is_receiving_copy(write, drive):
+            if self._is_receiving_copy(write, drive) or self._had_corrupt_row(write, drive):
                 return False
             return not (drive.corrupt_keys or pins.evicted)  # Either may need any chunk.
         if self._is_kept_for_lost_members(write, drive):
@@ -500,6 +500,12 @@ class SimulatedOperator:
         layout = self.cluster.layout
         ring_drives = [other for other in self.checks.read_drives() if layout.in_ring(other.member)]
         return self.checks.inspector.has_removal(write.number, ring_drives)
+
+    def _had_corrupt_row(self, write: Write, drive: DriveContents) -> bool:
+        """Return True if a write's chunks belong to a repaired row, and so stay until a restart."""
+        inspector = self.checks.inspector
+        chunks = inspector.list_referenced_chunks(self.cluster.drives[drive.member].damaged_rows)
+        return inspector.list_own_chunks(write.number, drive) <= chunks
 
     def _is_kept_for_lost_members(self, write: Write, drive: DriveContents) -> bool:
         """Return True if a member has a write only as a hint, for members that never return."""
