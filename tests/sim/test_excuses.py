@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import nullcontext, suppress
 from random import Random
 from unittest.mock import Mock
 
@@ -386,10 +386,8 @@ def test_a_restored_version_must_be_served_even_if_it_was_never_acknowledged(is_
     assert manual.list_violations() == ([] if is_stored else ["I1"])
 
 
-@pytest.mark.parametrize("has_restore", [False, True])
-def test_only_a_restore_excuses_the_parts_of_a_completed_upload(has_restore):
-    """The product deletes no part here, so the parts outlast their upload in both cases."""
-    manual = ManualRun(1)
+def upload_part(manual: ManualRun) -> tuple[Write, Callable[[], object]]:
+    """Begin an upload through n1. Return its write, and a function that completes it."""
     body = Random(1).randbytes(2 * CHUNK_BYTES)
     write = manual.ledger.add_write(manual.ledger.add_file(PLAIN), body)
 
@@ -404,8 +402,36 @@ def test_only_a_restore_excuses_the_parts_of_a_completed_upload(has_restore):
     etag = send(b"PUT", f"uploadId={upload_id}&partNumber=1", body).etag
     part = f"<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
     completion = f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>"
+    return write, lambda: send(b"POST", f"uploadId={upload_id}", completion.encode())
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_only_the_loss_of_its_tombstones_excuses_a_part_on_a_node_that_was_down(is_deleted):
+    manual = ManualRun(3)
+    _, complete = upload_part(manual)
+    manual.world.run_for(1)
+    manual.cluster.powered_off.add("n3")
+    manual.cluster.kill("n3")
+    with nullcontext() if is_deleted else applied(PARTS_STAY):
+        complete()
+        manual.world.run_for(2)
+    manual.checks.read_drives()
+    for host in ("n1", "n2"):
+        manual.cluster.powered_off.add(host)
+        manual.cluster.kill(host)
+    for host in ("n1", "n2"):
+        with manual.cluster.destroying([host]):
+            manual.cluster.drives[host].wipe()
+    assert bool(manual.checks.revived_part_chunks) == is_deleted
+
+
+@pytest.mark.parametrize("has_restore", [False, True])
+def test_only_a_restore_excuses_the_parts_of_a_completed_upload(has_restore):
+    """The product deletes no part here, so the parts outlast their upload in both cases."""
+    manual = ManualRun(1)
+    write, complete = upload_part(manual)
     with applied(PARTS_STAY):
-        send(b"POST", f"uploadId={upload_id}", completion.encode())
+        complete()
         manual.world.run_for(2)
     if has_restore:
         manual.take_step("snapshot")
@@ -449,3 +475,53 @@ def test_nothing_excuses_a_single_write_that_an_evicted_node_sets_aside():
         path = f"/v1/buckets/plain/objects/{write.file.key}?r=3"
         response = cluster.send("n2", request_bytes(b"GET", path.encode(), []))
         assert manual.world.schedule.wait(response).body == write.body
+
+
+def test_nothing_excuses_a_write_that_only_a_node_has_which_restored_ones_evict():
+    """Known fault: the restored nodes count as witnesses, although they have lost the write."""
+    manual = ManualRun(4, PLAIN, "eviction")
+    cluster = manual.cluster
+    restored_hosts = ("n2", "n3", "n4")
+    first_writes = list(manual.ledger.writes("stored"))
+    manual.take_step("snapshot", hosts=restored_hosts)
+    for _ in range(4):
+        manual.start_upload("n1", manual.ledger.add_file(PLAIN))
+    manual.world.run_for(2)
+    cluster.powered_off.add("n1")
+    cluster.kill("n1")
+    manual.take_step("restore", hosts=restored_hosts)
+    assert manual.world.run_until(lambda: cluster.layout.list_fully_evicted(), 1, 60)
+    with sizes.using_sizes({sizes.JOURNAL: 1}):
+        for write in first_writes[:2]:
+            manual.delete(write)
+    cluster.powered_off.clear()
+    manual.world.run_for(20)
+    manual.check_files()
+    (drive,) = manual.checks.inspector.intact_contents({"n1": manual.drive})
+    writes = [write for write in manual.ledger.writes("stored") if write.number in drive.set_aside]
+    assert writes
+    assert manual.list_violations() == ["I1"] * len(writes)
+    assert set(writes) <= set(manual.restore_set_aside())
+
+
+@pytest.mark.parametrize("error_s", [0, -3600])
+def test_nothing_excuses_a_setting_that_loses_to_an_earlier_one_after_a_restore(error_s):
+    """Known fault: restored nodes with slow clocks date a change before one that they have lost."""
+    manual = ManualRun(3)
+    cluster = manual.cluster
+    restored_hosts = ("n2", "n3")
+    manual.take_step("snapshot", hosts=restored_hosts)
+    manual.world.run_for(5)
+    assert manual.runners["set_cors"].run_step(PlannedFault(1, "set_cors", ("n1",), 0, 0))
+    manual.world.run_for(1)
+    cluster.powered_off.add("n1")
+    cluster.kill("n1")
+    if error_s:
+        manual.take_step("clock_jump", 30, error_s, restored_hosts)
+    manual.take_step("restore", hosts=restored_hosts)
+    manual.world.run_for(5)
+    assert manual.runners["set_cors"].run_step(PlannedFault(2, "set_cors", ("n2",), 0, 0))
+    cluster.powered_off.clear()
+    manual.world.run_for(40)
+    manual.check_files()
+    assert manual.list_violations() == (["I29"] if error_s else [])

@@ -21,7 +21,9 @@ from dynamo.sim.combined.truth import (
     DriveInspector,
     can_survive_host_failures,
     is_recoverable,
+    list_chunks_of_deleted_parts,
     list_chunks_of_ended_uploads,
+    list_part_chunks,
     select_repeated_purges,
 )
 from dynamo.sim.world.plan import Plan
@@ -67,6 +69,8 @@ class DurabilityChecker:
         self.revived_writes: dict[Write, None] = {}
         """Those of them that restored nodes have served. They may be set aside, but not erased."""
         self.restored_part_chunks: set[bytes] = set()
+        self.revived_part_chunks: set[bytes] = set()
+        """The chunks of the parts whose last tombstone a fault has taken."""
         self._lost_removals: dict[Write, Excuse] = {}
         self._expired_writes: set[Write] = set()
         self._keys_on_lost_drives: set[str] = set()
@@ -255,6 +259,11 @@ class DurabilityChecker:
             self.last_damage_at = self._world.elapsed()
         if cause == "fault":
             self.damaged_hosts |= hosts
+            deleted_chunks = list_chunks_of_deleted_parts(drives_before)
+            deleted_chunks -= list_chunks_of_deleted_parts(drives)
+            for drive in drives:
+                for chunks in list_part_chunks(drive).values():
+                    self.revived_part_chunks |= chunks & deleted_chunks
         if cause in ("fault", "removal"):
             # A fault may also have changed the other disks of a host, or have taken a clone.
             for drive in drives_before:

@@ -177,6 +177,7 @@ class FinalCheck:
             pins = world.node(drive.member).kernel.storage.records.pins
             part_chunks = set().union(*list_part_chunks(drive).values())
             restored_chunks = part_chunks & self.checks.restored_part_chunks
+            revived_chunks = part_chunks & self.checks.revived_part_chunks
             for write in self.gone_writes:
                 chunks = inspector.list_own_chunks(write.number, drive)
                 if inspector.list_holders(write.number, [drive]):
@@ -185,6 +186,8 @@ class FinalCheck:
                     yield write, Excuse.OPEN_DOWNLOAD
                 elif chunks and chunks <= restored_chunks:
                     yield write, Excuse.RESTORED_PARTS
+                elif chunks and chunks <= revived_chunks:
+                    yield write, Excuse.DELETE_LOST
                 elif chunks:
                     yield write, self._find_row_excuse(drives[drive.member], chunks)
 

@@ -311,6 +311,19 @@ def list_chunks_of_ended_uploads(
     return chunks
 
 
+def list_chunks_of_deleted_parts(drives: Sequence[DriveContents]) -> set[bytes]:
+    """Return the chunks of the parts that one drive has, although another has their delete."""
+    return {
+        digest
+        for drive in drives
+        for key, records in drive.records.items()
+        if _PART_KEY.fullmatch(key)
+        and any(not record.siblings() for other in drives for record in other.records.get(key, ()))
+        for record in records
+        for digest in record.chunk_digests()
+    }
+
+
 def _walk_records(view: StoreView) -> Iterator[tuple[bytes, StoredRecord]]:
     for table in record_rows.TABLES:
         for row, data in view.scan(table, b""):
