@@ -59,6 +59,9 @@ SEVERAL_MISTAKES = {
         PlannedFault(0.11, "unmount", ("n2",), 8),
         PlannedFault(0.11, "unmount", ("n3",), 14),
     ),
+    "missing volumes, moved members": make_plan(
+        3, PlannedFault(0.999, "move", ("n2", "n3")), LATE_VOLUMES
+    ),
     "missing volumes, wrong clocks": make_plan(
         3, PlannedFault(0, "clock_jump", ALL, 30, -90), LATE_VOLUMES
     ),
@@ -75,6 +78,9 @@ AT_MOST_ONE_MISTAKE = {
         *(attrs.evolve(step, at=step.at + 10) for step in GROWTH),
     ),
     "missing volumes": make_plan(3, LATE_VOLUMES),
+    "missing volumes, earlier move": make_plan(
+        3, PlannedFault(0, "move", ("n2", "n3")), attrs.evolve(LATE_VOLUMES, at=10)
+    ),
 }
 
 SILENT_TRIAL = (

@@ -21,7 +21,8 @@ class Mistake(Enum):
     CHANGED_SEEDS = auto()
     """A node of a second store restarted with other seeds."""
     MOVED_SEED = auto()
-    """A member runs at a new address, and a second store has its former one as a seed."""
+    """A member runs at a new address, and a second store has its former one as a seed, or
+    exists before all members have learned the new one."""
     WRONG_CLOCK = auto()
     DUPLICATE_NODE = auto()
     """A clone or a replaced machine ran under the name of a member."""
@@ -54,6 +55,7 @@ class MistakeLog:
         if cluster.clock_error_s > CLOCK_ERROR_MAX_S:
             self.add(Mistake.WRONG_CLOCK)
         second_store_seeds: set[str] = set()
+        known_addresses: set[str] = set()
         for host in cluster.running_hosts():
             view = cluster.world.node(host).view
             directory = cluster.directory_of(host)
@@ -63,6 +65,8 @@ class MistakeLog:
                 self._former_addresses.add(self._addresses.get(directory, address))
                 self._former_addresses.discard(address)
                 self._addresses[directory] = address
+                members = view.gossip.swim.table.known_members()
+                known_addresses.update(member.address for member in members if not member.has_left)
             elif host == trial_host:
                 self.add(Mistake.TRIAL_MACHINE)
             elif view.layout.version and not cluster.has_lineage(view.layout.lineage):
@@ -72,5 +76,5 @@ class MistakeLog:
                 if self._first_seeds.setdefault(directory, seeds) != seeds:
                     self.add(Mistake.CHANGED_SEEDS)
                 second_store_seeds.update(seeds)
-        if second_store_seeds & self._former_addresses:
+        if second_store_seeds and (second_store_seeds | known_addresses) & self._former_addresses:
             self.add(Mistake.MOVED_SEED)
