@@ -261,7 +261,8 @@ def test_a_finish_fails_if_the_source_changes_meanwhile(plain, change):
             minio.add_bucket("new")
 
     plain.operator.before = write
-    assert "during the finish" in plain.run("--finish", status=1)
+    words = "--finish" if change not in ("file", "setting") else "--finish --accept-loss"
+    assert "during the finish" in plain.run(words, status=1)
     assert plain.bucket().put("a", b"2").status == 409
     plain.operator.before = lambda route, body: None
     plain.run("--finish")
@@ -612,6 +613,14 @@ def test_a_key_that_no_longer_works_in_minio_blocks_the_finish(plain, change, is
     assert plain.site.call("GET /box/a", token="eve.eve-secret").status == (
         200 if is_accepted else 403
     )
+
+
+def test_a_disabled_key_with_a_new_secret_is_not_kept_with_its_old_one_unnamed(plain):
+    plain.minio.users = {"eve": policy(statement("Allow", "box/*"))}
+    plain.run("--finish")
+    plain.minio.user_changes["eve"] = {"status": "disabled", "secretKey": "another-secret"}
+    plain.minio.add_bucket("other")
+    assert "`dynamo key rotate eve --secret -`" in plain.run("--finish", status=1)
 
 
 def test_a_key_that_was_rotated_here_does_not_block_a_later_finish(plain):

@@ -244,7 +244,10 @@ class BucketSync:
             )
 
     def check_unchanged(self) -> None:
-        """List both sides again. It is a loss if the source has changed, or a copy is missing."""
+        """List both sides again. A missing copy is a loss, and a change of the source a failure.
+
+        No operator can accept such a change, because further ones may follow it unnamed.
+        """
         inventory = self.context.inventory
         digest = inventory.digest_entries(self.name)
         failed_count = self.report.counts["file_losses"] - self.planned["refused"]
@@ -256,15 +259,16 @@ class BucketSync:
         names = format_names({_key_of(step) for step in islice(steps, 5)})
         examples = names and f" These files differ: {names}."
         if digest != inventory.digest_entries(self.name):
-            self.report.add_loss(
-                f"The source has changed during the finish.{examples} Stop all its writers."
+            self.report.fail(
+                f"The source has changed during the finish.{examples} Stop all its writers, and "
+                "repeat the finish."
             )
         elif sum(self.planned[kind] for kind in ("copy", "review", "removal")) > max(
             failed_count, 0
         ):
             self.report.add_loss(f"The copy is incomplete.{examples}")
         if not _has_same_settings(self.context.store.read_settings(self.name), self.settings):
-            self.report.add_loss("The source's settings have changed during the finish.")
+            self.report.fail("The source's settings have changed during the finish. Repeat it.")
 
     def finish(self) -> None:
         request = protocol.RunToFinish(

@@ -124,7 +124,8 @@ class KeyTransfer:
         )
         found = self.target.migrations.send("keys", request, KeyComparison)
         if found.is_outdated:
-            self.report.add_loss(_describe_outdated_key(key))
+            has_other_secret = "secret" in found.differences
+            self.report.add_loss(_describe_outdated_key(key, has_other_secret=has_other_secret))
         if found.differences:
             names = format_names(found.differences)
             return PlannedKey(key, "differs", f"The key here has another {names}, and is kept.")
@@ -183,18 +184,20 @@ class KeyTransfer:
                 self.report.warn(f"{key_id}: {planned.reason}")
 
 
-def _describe_outdated_key(key: ExportedKey) -> str:
+def _describe_outdated_key(key: ExportedKey, *, has_other_secret: bool) -> str:
     key_id = quote(key.id)
-    if key.disabled:
+    rotation = f"give it MinIO's secret with `dynamo key rotate {key_id} --secret -`"
+    if not key.disabled:
         return (
-            f"{key.id}: It no longer works in MinIO, but keeps its access here. If you disabled it "
-            "only to stop its writes, or the key here belongs to another MinIO, add --accept-loss. "
-            f"Otherwise revoke it with `dynamo key rm {key_id}`."
+            f"{key.id}: MinIO has another secret for it, but the one that was imported still works "
+            "here. If the key here belongs to another MinIO, add --accept-loss. Otherwise "
+            f"{rotation}."
         )
+    first_step = f"{rotation}, as it has another here, and then " if has_other_secret else ""
     return (
-        f"{key.id}: MinIO has another secret for it, but the one that was imported still works "
-        "here. If the key here belongs to another MinIO, add --accept-loss. Otherwise give it the "
-        f"new secret with `dynamo key rotate {key_id} --secret -`."
+        f"{key.id}: It no longer works in MinIO, but keeps its access here. If you disabled it "
+        f"only to stop its writes, {first_step}add --accept-loss. If the key here belongs to "
+        f"another MinIO, just add that option. Otherwise revoke it with `dynamo key rm {key_id}`."
     )
 
 
