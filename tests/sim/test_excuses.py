@@ -229,6 +229,28 @@ def test_the_operator_deletes_no_lost_copy_that_no_fault_explains(
     assert manual.list_violations() == ([] if is_deleted else ["I15"])
 
 
+@pytest.mark.parametrize("has_cause", [True, False])
+def test_the_operator_deletes_no_corrupt_overwrite_that_no_fault_explains(monkeypatch, has_cause):
+    """Two owners are restored to the older version, and the third has a corrupt record."""
+    monkeypatch.setattr(remedies, "STUCK_S", 20)
+    monkeypatch.setattr(remedies, "RECOVERY_TIMEOUT_S", 90)
+    manual = ManualRun(3)
+    manual.take_step("snapshot", hosts=("n2", "n3"))
+    old_write, *other_writes = manual.ledger.writes("stored")
+    write = manual.world.schedule.wait(manual.client.overwrite("n1", old_write))
+    for other_write in other_writes[-2:]:  # Their purges let the nodes notice the restore.
+        manual.delete(other_write)
+    key = write.file.key.encode()
+    assert manual.drive.flip_record_bit(Random(1), lambda table, row, value: row.endswith(key))
+    manual.take_step("restore", hosts=("n2", "n3"))
+    manual.world.run_for(30)
+    if not has_cause:
+        monkeypatch.setattr(type(manual.checks), "check_recoverable", lambda *_: None)
+        write.loss_excuse = None
+    assert manual.await_health() == has_cause
+    assert (write.loss_excuse is Excuse.DELETED_ON_ADVICE) == has_cause
+
+
 @pytest.mark.parametrize(("has_locks", "is_told"), [(True, True), (True, False), (False, True)])
 def test_only_object_lock_excuses_a_lost_record_that_stays(monkeypatch, has_locks, is_told):
     monkeypatch.setattr(remedies, "RECOVERY_TIMEOUT_S", 10)

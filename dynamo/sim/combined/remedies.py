@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, NamedTuple
+from urllib.parse import quote
 
 import attrs
 
@@ -117,6 +118,7 @@ class SimulatedOperator:
             if world.elapsed() > started_at + STUCK_S:
                 # Anti-entropy copies no record of a lost file, which could replace an intact one.
                 lost_files = (*self._list_lost_files(), *self._list_lost_copies())
+                lost_files += tuple(self._list_lost_overwrites())
                 problems = self._read_problems()
                 self._follow(_quote(problems), *lost_files, *self._list_corrupt_stores(problems))
             world.run_for(POLL_S)
@@ -412,6 +414,33 @@ class SimulatedOperator:
             if write in list_served(write.file, response):
                 return False
         return self._discard(write)
+
+    def _list_lost_overwrites(self) -> Iterator[BlockingFault]:
+        """Yield the files whose last record is corrupt, while restored disks have an older one."""
+        drives = self.checks.read_drives()
+        numbers = {number for drive in drives for number in drive.writes}
+        for write in self.ledger.writes("stored"):
+            file = write.file
+            is_lost = write.loss_excuse and write.number not in numbers and not write.version_id
+            if is_lost and any(other.number in numbers for other in file.writes):
+                for drive in drives:
+                    if file.key.encode() in drive.corrupt_keys:
+                        remedy = partial(self._scrub_and_discard, drive.member, write)
+                        yield BlockingFault(r"\[copies_damaged\]", remedy)
+
+    def _scrub_and_discard(self, member: str, write: Write) -> bool:
+        """Delete a file if `dynamo scrub` lists it, and every host fails to read it."""
+        cluster = self.cluster
+        page = cluster.get_json(member, "/v1/scrub")
+        files = page.get("files", [])
+        while page.get("cursor"):
+            page = cluster.get_json(member, f"/v1/scrub?cursor={quote(page['cursor'])}")
+            files += page.get("files", [])
+        if all(file["key"] != write.file.key for file in files):
+            return False
+        reads = (self.client.read(host, write) for host in cluster.running_hosts())
+        is_unreadable = all(cluster.world.schedule.wait(read).status >= 500 for read in reads)
+        return is_unreadable and self._discard(write)
 
     def _list_corrupt_stores(self, problems: list[Any]) -> Iterator[BlockingFault]:
         """Yield the databases whose compaction is reported to need a scrub."""
