@@ -60,7 +60,7 @@ SEVERAL_MISTAKES = {
         PlannedFault(0.11, "unmount", ("n3",), 14),
     ),
     "missing volumes, moved members": make_plan(
-        3, PlannedFault(0.999, "move", ("n2", "n3")), LATE_VOLUMES
+        3, PlannedFault(0.5, "move", ("n2", "n3")), attrs.evolve(LATE_VOLUMES, at=0.65)
     ),
     "missing volumes, wrong clocks": make_plan(
         3, PlannedFault(0, "clock_jump", ALL, 30, -90), LATE_VOLUMES
