@@ -547,3 +547,29 @@ def test_nothing_excuses_a_setting_that_loses_to_an_earlier_one_after_a_restore(
     manual.world.run_for(40)
     manual.check_files()
     assert manual.list_violations() == (["I29"] if error_s else [])
+
+
+@pytest.mark.parametrize("w", [1, 2])
+def test_nothing_excuses_a_part_that_the_delete_of_a_completion_misses(w):
+    """Known fault: with R + W <= N and siblings, a delete may not read the replica of a part."""
+    manual = ManualRun(3, attrs.evolve(PLAIN, w=w, has_siblings=True))
+    cluster = manual.cluster
+    write, complete = upload_part(manual)
+    manual.world.run_for(1)
+    uploads = parse_xml_tree(cluster.request("n1", "GET", "/plain?uploads").body)
+    path = f"/{write.file}?uploadId={uploads.findtext('Upload/UploadId')}&partNumber=1"
+    full_drives = [cluster.drives[host] for host in ("n1", "n2")[w - 1 :]]
+    for drive in full_drives:
+        drive.full = True
+    request = request_bytes(b"PUT", path.encode(), [], write.body)
+    assert manual.world.schedule.wait(cluster.send("n3", request)).status == 200
+    cluster.powered_off.add("n3")
+    cluster.kill("n3")
+    for drive in full_drives:
+        drive.full = False
+    complete()
+    cluster.powered_off.clear()
+    manual.world.run_for(15)
+    manual.delete(write)
+    manual.check_space(write)
+    assert manual.list_violations() == (["I31"] if w == 1 else [])
