@@ -185,20 +185,21 @@ class KeyTransfer:
 
 
 def _describe_outdated_key(key: ExportedKey, *, has_other_secret: bool) -> str:
+    """State the difference. Only the operator knows which side is right."""
     key_id = quote(key.id)
-    rotation = f"give it MinIO's secret with `dynamo key rotate {key_id} --secret -`"
-    if not key.disabled:
-        return (
-            f"{key.id}: MinIO has another secret for it, but the one that was imported still works "
-            "here. If the key here belongs to another MinIO, add --accept-loss. Otherwise "
-            f"{rotation}."
+    sentences = [f"{key.id}: It keeps its access here."]
+    if key.disabled:
+        sentences.append(
+            "It no longer works in MinIO. If its application should lose access, run "
+            f"`dynamo key rm {key_id}`."
         )
-    first_step = f"{rotation}, as it has another here, and then " if has_other_secret else ""
-    return (
-        f"{key.id}: It no longer works in MinIO, but keeps its access here. If you disabled it "
-        f"only to stop its writes, {first_step}add --accept-loss. If the key here belongs to "
-        f"another MinIO, just add that option. Otherwise revoke it with `dynamo key rm {key_id}`."
-    )
+    if has_other_secret:
+        sentences.append(
+            "Its secret here is not MinIO's. If the one here is the outdated one, replace it with "
+            f"`dynamo key rotate {key_id} --secret -`."
+        )
+    sentences.append("To keep the key as it is, as for another MinIO's user, add --accept-loss.")
+    return " ".join(sentences)
 
 
 def _follow_user(account: PlannedKey, user: PlannedKey) -> None:
