@@ -49,20 +49,23 @@ MUTANTS = (ORDERED_IN_THE_PAST, DELETES_A_LATER_WRITE, UNGUARDED_IF_SLOPPY)
 LATEST = PlannedBucket("plain", 3, "", is_strict=True)
 SLOPPY = attrs.evolve(LATEST, is_strict=False)
 VERSIONED = PlannedBucket("versions", 3, "", is_strict=True, is_versioned=True)
+REUNION_S = 15
 
 
 def make_moves_script(
     hosts: int, bucket: PlannedBucket, kind: str, *, count: int, seconds: float
 ) -> Plan:
     """Build a plan that repeats a fault of n1. A burst of moves and uploads precedes each."""
-    steps = [(number * (1.2 * seconds + 1), kind, "n1") for number in range(count)]
+    # After a partition, n1 refuses the next burst until gossip has told it that the others are up.
+    period_s = 1.2 * seconds + (REUNION_S if kind == "partition" else 1)
+    steps = [(number * period_s, kind, "n1") for number in range(count)]
     plan = make_script(hosts, bucket, *steps)
     faults = tuple(attrs.evolve(step, seconds=seconds) for step in plan.faults)
     return attrs.evolve(plan, faults=faults, features=("moves",))
 
 
 SCRIPTS = {
-    ORDERED_IN_THE_PAST: make_moves_script(3, LATEST, "partition", count=4, seconds=15),
+    ORDERED_IN_THE_PAST: make_moves_script(3, LATEST, "partition", count=8, seconds=15),
     DELETES_A_LATER_WRITE: make_moves_script(1, LATEST, "pause", count=20, seconds=0.3),
     UNGUARDED_IF_SLOPPY: make_moves_script(3, SLOPPY, "pause", count=2, seconds=0.3),
 }
