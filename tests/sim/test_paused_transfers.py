@@ -29,7 +29,10 @@ def make_plan(seed, hosts, lengths_s=LENGTHS_S):
 @pytest.mark.parametrize("hosts", [3, 5])
 @pytest.mark.parametrize("seed", limit_seeds(range(1, 11), in_ci=1))
 def test_no_file_is_lost_stale_or_leaked(seed, hosts):
-    outcome = run(make_plan(seed, hosts))
+    plan = make_plan(seed, hosts)
+    # A paused host can miss the release of a lease, which must then expire.
+    expiry_s = max(SHORT_LEASES.values()) + CHECK_INTERVAL_S
+    outcome = run(attrs.evolve(plan, seconds=plan.seconds + expiry_s))
     assert outcome.tally.violations == []
     assert outcome.faults == dict.fromkeys(("begin_transfers", "pause"), len(LENGTHS_S))
     assert all(outcome.operations[label] for label in ("move 200", "copy 200", "post 200"))
