@@ -63,5 +63,6 @@ Setup, diagnosis and upgrades:
     shared_settings     checks that the members agree on their shared settings
     trace               live request tracing
     rollback            the oldest release that can still run the cluster
+    old_formats         reads values in the formats of earlier releases
     first_release       compatibility with members that run the first release
 """
