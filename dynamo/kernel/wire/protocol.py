@@ -143,6 +143,9 @@ RESTORED_SNAPSHOTS = RELEASE_0_12  # Buckets record the last snapshot that was r
 RELEASE_0_13 = 14
 MIGRATIONS = RELEASE_0_13  # Every member refuses clients' writes to a bucket that is migrating.
 
+OLDEST = 14
+"""The protocol version of release 0.13.0, the oldest with which this one shares a cluster."""
+
 SPEAKS = (FIRST_RELEASE, RELEASE_0_13)
 """The oldest and newest protocol version that this release supports."""
 
