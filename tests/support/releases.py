@@ -17,21 +17,6 @@ from tempfile import TemporaryDirectory
 import attrs
 import pytest
 
-from dynamo.kernel.wire.protocol import (
-    CONDITIONAL_WRITES,
-    DEDUPLICATED_RETRIES,
-    FORWARDED_WRITES,
-    HOSTS_AND_FEEDS,
-    REDUNDANCY_REPORTS,
-    RELEASE_0_6,
-    RELEASE_0_7,
-    RELEASE_0_8,
-    RELEASE_0_9,
-    RELEASE_0_10,
-    RELEASE_0_11,
-    RELEASE_0_12,
-    RESERVED_DOTS,
-)
 from tests.support.processes import ROOT, START_S
 
 GIT = ("git", "-C", str(ROOT))
@@ -97,23 +82,24 @@ def _build(commit: str) -> TemporaryDirectory[str]:
     return temporary
 
 
-FIRST = Release("first", "839110335754845548dfcc684b11dd8c529b66b0", FORWARDED_WRITES)
+FIRST = Release("first", "839110335754845548dfcc684b11dd8c529b66b0", 1)
 """The package `dynamo`. It forwards writes, and has neither S3 nor the command `dynamo`."""
-SECOND = Release("0.1.0", "653158f531b010e8cb9e44b300d6642eaf926716", RESERVED_DOTS)
+SECOND = Release("0.1.0", "653158f531b010e8cb9e44b300d6642eaf926716", 2)
 RELEASES = (
     FIRST,
     SECOND,
-    Release("0.2.0", "66756383825c76ad64458a99583ff8d866c8fc8a", CONDITIONAL_WRITES),
-    Release("0.3.0", "c36820bcce67656b96b04cfa7c93ca7ff1f4e64e", HOSTS_AND_FEEDS),
-    Release("0.4.0", "fc8be0e1d5db838a9e6d0c987904f04a1cc96c59", DEDUPLICATED_RETRIES),
-    Release("0.5.0", "5fe0d2e975dd560ce244b05a210c11cac59fec72", REDUNDANCY_REPORTS),
-    Release("0.6.0", "f9d35ef0d30a4d20a9cb2a54a8c71fad9a0cad77", RELEASE_0_6),
-    Release("0.7.0", "0b0cd64efabaebcea7a19f181730ba69695eb058", RELEASE_0_7),
-    Release("0.8.0", "3c6f023cbbd037459e5c54adf7377f4fb468441c", RELEASE_0_8),
-    Release("0.9.0", "75ecb50c48b87bf619a7aa6bd63b4d5f9b5cd18f", RELEASE_0_9),
-    Release("0.10.0", "ba2d5b4bb2120817bf48de7b6899ac4b7b00ae18", RELEASE_0_10),
-    Release("0.11.0", "17974e9045c416382e9cf61ab1be419b0fc33b6a", RELEASE_0_11),
-    Release("0.12.0", "c2af965f82c060120024b7aa95eda79409897019", RELEASE_0_12),
+    Release("0.2.0", "66756383825c76ad64458a99583ff8d866c8fc8a", 3),
+    Release("0.3.0", "c36820bcce67656b96b04cfa7c93ca7ff1f4e64e", 4),
+    Release("0.4.0", "fc8be0e1d5db838a9e6d0c987904f04a1cc96c59", 5),
+    Release("0.5.0", "5fe0d2e975dd560ce244b05a210c11cac59fec72", 6),
+    Release("0.6.0", "f9d35ef0d30a4d20a9cb2a54a8c71fad9a0cad77", 7),
+    Release("0.7.0", "0b0cd64efabaebcea7a19f181730ba69695eb058", 8),
+    Release("0.8.0", "3c6f023cbbd037459e5c54adf7377f4fb468441c", 9),
+    Release("0.9.0", "75ecb50c48b87bf619a7aa6bd63b4d5f9b5cd18f", 10),
+    Release("0.10.0", "ba2d5b4bb2120817bf48de7b6899ac4b7b00ae18", 11),
+    Release("0.11.0", "17974e9045c416382e9cf61ab1be419b0fc33b6a", 12),
+    Release("0.12.0", "c2af965f82c060120024b7aa95eda79409897019", 13),
+    Release("0.13.0", "de28d214c71e240486c39c1292a5eed6f6e7c7de", 14),
 )
 BY_NAME = {release.name: release for release in RELEASES}
 RECENT = RELEASES[-2:]

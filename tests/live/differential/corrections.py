@@ -6,14 +6,13 @@ A predicate excuses one change of one case. Its docstring is the wrong result.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from fnmatch import fnmatchcase
 from typing import Any
 
 import attrs
 
 from tests.live.differential.outcomes import Outcome
 
-RELEASE = "0.12.0"
+RELEASE = "0.13.0"
 
 
 @attrs.frozen
@@ -55,20 +54,5 @@ def find_uncorrected(
             yield "\n    ".join([str(case), *left, *errors])
 
 
-def only_source_was_not_protected(change: Change) -> bool:
-    """`rm` deleted, and `mv` moved, its only source although a pattern named that folder."""
-    job, outcome = change.case, change.new[change.case]
-    if job.verb == "cp" or len(job.sources) > 1 or outcome.status != 2:
-        return False
-    is_named = any(
-        fnmatchcase(name, glob)
-        for name in job.sources[0].split("/")
-        for pattern in job.patterns
-        for glob in set(pattern.replace("[^", "[!").split("/")) - {"", "*", "**"}
-    )
-    has_changed = any(name.startswith("file ") for name in outcome.facts)
-    return is_named and not has_changed and "but names that folder" in outcome.error
-
-
-JOB_CORRECTIONS: tuple[Correction, ...] = (only_source_was_not_protected,)
+JOB_CORRECTIONS: tuple[Correction, ...] = ()
 RESTORE_CORRECTIONS: tuple[Correction, ...] = ()
