@@ -12,7 +12,7 @@ import pytest
 from dynamo.kernel.peers.message_table import MessageDecoderTable
 from dynamo.kernel.storage.state.store_format import FORMATS
 from dynamo.kernel.wire.message import PeerMessage, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import RESERVED_DOTS, SPEAKS
+from dynamo.kernel.wire.protocol import OLDEST, SPEAKS
 from dynamo.node.messages import PEER_MESSAGES
 from tests.support.formats import describe_formats, encoded_structs
 
@@ -45,22 +45,29 @@ RELEASED = {
 }
 """The hash of each part of the table that a release has. Only a new name for a class or a field may
 change one."""
-RETIRED = {"Stance.awaits_other_cluster: bool, optional"}
-"""Optional fields that are encoded by name, and whose default suits every release."""
+RETIRED = " (retired)"
+"""Ends a line of the table that the code no longer has. Its tag, position or name stays taken."""
 REQUESTS = [kind for kind in PEER_MESSAGES.message_types if issubclass(kind, PeerRequest)]
 
 
 def read_table() -> dict[str, list[str]]:
-    """Return the lines of the table under each heading, such as "protocol 2"."""
-    parts = re.split(r"^\[(.+)\]$", TABLE.read_text(), flags=re.MULTILINE)[1:]
+    """Return the lines under each heading, such as "protocol 2", whether retired or not."""
+    parts = re.split(r"^\[(.+)\]$", TABLE.read_text().replace(RETIRED, ""), flags=re.MULTILINE)[1:]
     return {
         name: text.strip().splitlines() for name, text in zip(parts[::2], parts[1::2], strict=True)
     }
 
 
+def read_retired_lines() -> set[str]:
+    lines = TABLE.read_text().splitlines()
+    return {line.removesuffix(RETIRED) for line in lines if line.endswith(RETIRED)}
+
+
 def test_the_table_has_every_tag_and_field() -> None:
     listed, found = {line for lines in read_table().values() for line in lines}, describe_formats()
-    assert listed - found == RETIRED, "Other releases rely on these. Add something new instead."
+    assert listed - found == read_retired_lines(), (
+        "Other releases rely on these. Add something new instead."
+    )
     assert sorted(found - listed) == [], f"Add these to {TABLE.name}, under a number not released."
 
 
@@ -79,11 +86,17 @@ def test_the_code_has_each_number_of_the_table() -> None:
 
 
 def test_no_tag_has_two_meanings() -> None:
-    """Version 2 has reused tags of version 1. That must not happen again."""
+    """Retired tags count too. Only version 2 has reused tags, those of version 1."""
     lines = [line for name, part in read_table().items() if name != "protocol 1" for line in part]
     tags = Counter(re.findall(r" is ((?:request|reply|datagram) \d+)$", "\n".join(lines), re.M))
     assert len(tags) > 40
     assert [tag for tag, count in tags.items() if count > 1] == []
+
+
+def test_a_position_in_an_array_is_retired_only_with_its_struct() -> None:
+    in_use = {line.partition(".")[0] for line in describe_formats()}
+    positions = [line for line in read_retired_lines() if re.match(r"\w+\.\d\d ", line)]
+    assert [line for line in positions if line.partition(".")[0] in in_use] == []
 
 
 def test_a_field_that_is_added_later_is_optional() -> None:
@@ -100,9 +113,9 @@ def test_later_requests_are_not_sent_to_older_members() -> None:
         line.partition(" ")[0]: int(name.split()[1])
         for name, lines in read_table().items()
         for line in lines
-        if " is request " in line and int(name.split()[1]) > RESERVED_DOTS
+        if " is request " in line and int(name.split()[1]) > OLDEST
     }
-    assert {kind.__name__: kind.since for kind in REQUESTS if kind.since > RESERVED_DOTS} == wanted
+    assert {kind.__name__: kind.since for kind in REQUESTS if kind.since > OLDEST} == wanted
 
 
 def test_node_knows_every_message_and_request_class() -> None:
