@@ -12,12 +12,6 @@ from dynamo.text.phrases import format_names
 
 _OLDEST_RELEASE_TEXT = "The oldest release that can run this cluster is"
 
-_WITHOUT_VARIABLES = ("0.1.0", "0.2.0", "0.3.0")
-_CONFIG_ADVICE = (
-    "Releases before 0.4.0 accept fewer units in settings, and no variables. Check each "
-    "configuration with the old release's `dynamo doctor --conf FILE`."
-)
-
 
 def has_mixed_releases(cluster: Mapping[str, Any]) -> bool:
     """Return True if the members in `/v1/cluster` report different releases."""
@@ -28,22 +22,12 @@ def has_mixed_releases(cluster: Mapping[str, Any]) -> bool:
 def check_rollback(client: NodeClient) -> Iterator[CheckResult]:
     """Yield the oldest possible release, and what prevents an older one."""
     try:
-        report = client.get_json_or_none("/v1/rollback")
+        report = client.request("GET", "/v1/rollback").json()
     except Failure as failure:
         yield CheckResult("note", f"{_OLDEST_RELEASE_TEXT} unknown. {failure.message}")
         return
-    if report is None:
-        yield CheckResult(
-            "note", f"{_OLDEST_RELEASE_TEXT} unknown. Releases before 0.6.0 do not report it."
-        )
-        return
-    oldest_release = report["oldest_release"] or "unknown"
-    yield CheckResult(
-        "note",
-        f"{_OLDEST_RELEASE_TEXT} {oldest_release}.",
-        _CONFIG_ADVICE if oldest_release in _WITHOUT_VARIABLES else "",
-    )
-    for note in report.get("notes", ()):
+    yield CheckResult("note", f"{_OLDEST_RELEASE_TEXT} {report['oldest_release'] or 'unknown'}.")
+    for note in report["notes"]:
         yield CheckResult("note", note)
     for member, reason in report["unchecked"].items():
         yield CheckResult("note", f"{member} {reason}.")

@@ -77,7 +77,7 @@ from dynamo.features.rebuild.service import AutomaticRebuild
 from dynamo.features.restore.api import RestoreApi
 from dynamo.features.rollback.api import RollbackApi
 from dynamo.features.rollback.messages import ObstaclesRead
-from dynamo.features.rollback.service import ObstacleFinder
+from dynamo.features.rollback.service import list_obstacles
 from dynamo.features.scrub.api import ScrubApi
 from dynamo.features.scrub.messages import ScrubSlice
 from dynamo.features.scrub.service import ScrubSliceHandler
@@ -200,11 +200,10 @@ class FeatureServices:
     def _add_peer_handlers(self) -> None:
         kernel = self._kernel
         coordinator = kernel.coordinator
-        obstacles = ObstacleFinder(kernel, self._preparation, self.access.keys.table)
         kernel.replica.local.handlers |= {
             AuditSearch: self.audit.search,
             FeedWake: self.changes.waiters.wake,
-            ObstaclesRead: obstacles.handle_read,
+            ObstaclesRead: list_obstacles,
             ScrubSlice: ScrubSliceHandler(kernel, self.erasure_coding).handle,
             TraceRead: partial(self._tracer.read, kernel.limits.running),
             **FirstReleaseResponder(coordinator.replicas.writer, coordinator.buckets).handlers(),

@@ -3,14 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 
 import attrs
 import msgspec
 
-from dynamo.errors import Corrupt
-from dynamo.features.backup.rules.cipher import SEGMENTS_NOTE
-from dynamo.features.backup.table_reader import needs_segments
 from dynamo.features.rollback.messages import ObstaclesRead, ObstaclesReply, RollbackObstacle
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
@@ -19,7 +15,6 @@ from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.replica.fan_out import query_members
-from dynamo.kernel.wire.protocol import UNKNOWN
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.text.releases import release_sort_key
 
@@ -27,7 +22,7 @@ TIMEOUT_S = 5.0
 
 
 class _ReportedObstacle(RollbackObstacle, frozen=True, kw_only=True):
-    """Something that older releases refuse or mishandle, and the nodes that report it."""
+    """Something that limits a rollback, and the nodes that report it."""
 
     nodes: list[str]
 
@@ -62,29 +57,16 @@ class RollbackApi:
         self.kernel.coordinator.replicas.require_joined()
         view = self.kernel.cluster.view
         names = sorted({view.name, *view.layout.names()})
-        unchecked = {
-            name: "runs a release before 0.6.0, which does not report this"
-            for name in names
-            if UNKNOWN < view.protocol.version_of(name) < ObstaclesRead.since
-        }
-        queried_members = [name for name in names if name not in unchecked]
         clock = self.kernel.env.reactor
-        replies, _ = await query_members(view, clock, queried_members, ObstaclesRead(), TIMEOUT_S)
-        for name in queried_members:
-            if reason := replies[name].unchecked if name in replies else "did not respond":
-                unchecked[name] = reason
+        replies, _ = await query_members(view, clock, names, ObstaclesRead(), TIMEOUT_S)
+        unchecked = {
+            name: reason
+            for name in names
+            if (reason := replies[name].unchecked if name in replies else "did not respond")
+        }
         obstacles = _merge_obstacles(replies)
         oldest_release = None if unchecked else obstacles[0].needs
-        return json_response(
-            _RollbackJson(oldest_release, obstacles, unchecked, self._list_notes())
-        )
-
-    def _list_notes(self) -> list[str]:
-        table = self.kernel.storage.buckets
-        with suppress(Corrupt):
-            if needs_segments(table, table.engine.view()):
-                return [SEGMENTS_NOTE]
-        return []
+        return json_response(_RollbackJson(oldest_release, obstacles, unchecked, notes=[]))
 
 
 def _merge_obstacles(replies: Mapping[str, ObstaclesReply]) -> list[_ReportedObstacle]:

@@ -5,17 +5,16 @@ from __future__ import annotations
 import msgspec
 
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import ROLLBACK_CHECKS
 
 
 class RollbackObstacle(msgspec.Struct, frozen=True):
-    """Something that older releases refuse or mishandle."""
+    """Something that limits a rollback."""
 
     code: str
     """A stable name that clients can rely on."""
 
     needs: str
-    """The first release that supports it."""
+    """The oldest release that supports it."""
 
     reason: str
     remedy: str = ""
@@ -29,10 +28,9 @@ class ObstaclesReply(PeerReply, frozen=True, tag=171):
 
 
 class ObstaclesRead(PeerRequest[ObstaclesReply], frozen=True, tag=171):
-    """Ask a member what prevents older releases from replacing it."""
+    """Ask a member what limits its rollback."""
 
     lane = RELAYS
-    since = ROLLBACK_CHECKS
 
 
 MESSAGES = (ObstaclesRead, ObstaclesReply)

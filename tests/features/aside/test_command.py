@@ -116,7 +116,6 @@ def test_the_warning_stays_until_the_files_are_discarded(store, monkeypatch) -> 
     assert (problem.severity, problem.stops) == ("warn", False)
     assert [remedy.command.split()[2] for remedy in problem.do] == ["list", "restore", "export"]
     assert problem.says.startswith("n2 has set aside 1 file (1.0 MB)")
-    assert store.api("GET", "/v1/rollback")[1]["oldest_release"] == "0.7.0"
     assert f"{BUCKET}/large" in store.dynamo("aside", "list", "n2").stdout
 
     assert store.dynamo("aside", "discard", "n2").exit_code == 2
@@ -125,7 +124,6 @@ def test_the_warning_stays_until_the_files_are_discarded(store, monkeypatch) -> 
     store.cluster.pass_time(1)
     assert not node.drive.chunks
     assert "files_set_aside" not in [problem.code for problem, _ in node.self_check.problems()]
-    assert store.api("GET", "/v1/rollback")[1]["oldest_release"] != "0.7.0"
 
 
 def test_bad_requests_are_refused(store, tmp_path) -> None:

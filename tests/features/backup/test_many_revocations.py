@@ -55,16 +55,10 @@ def test_a_cluster_with_few_revocations_keeps_the_first_format() -> None:
     assert json.loads(Path("dir/backup.json").read_text())["format"] == 1
 
 
-def test_a_new_format_is_announced_once_and_noted_in_the_rollback_report(aged, monkeypatch) -> None:
-    for limit, is_converted, has_note in (
-        (1024, False, False),
-        (20, True, True),
-        (20, False, True),
-    ):
+def test_a_new_format_is_announced_once(aged, monkeypatch) -> None:
+    for limit, is_converted in ((1024, False), (20, True), (20, False)):
         monkeypatch.setattr(table_reader, "SEGMENT_STATES_MAX", limit)
         assert ("release 0.7.0 or later" in aged.run("make dir").output) == is_converted
-        notes = aged.client().request("GET", "/v1/rollback").json()["notes"]
-        assert ("Backups of this cluster need" in str(notes)) == has_note
 
 
 def test_no_revoked_key_returns_from_an_earlier_snapshot_or_another_backup(aged) -> None:

@@ -292,18 +292,6 @@ def test_no_advice_names_a_restart_while_the_database_is_away(store, monkeypatch
     assert "whose pause delays the return" in answer
 
 
-def test_a_database_that_is_away_is_an_obstacle_to_a_rollback(store, monkeypatch):
-    def find_oldest_release():
-        return json.loads(store.ask("GET", "/v1/rollback", port=API_PORT).body)["oldest_release"]
-
-    disk = Disk(store, "n1", monkeypatch, capacity=100, spare=600)
-    store.cluster.until(lambda: disk.engine.spare_file, "the database leaves")
-    assert find_oldest_release() == "0.12.0"
-    disk.capacity = 600
-    store.cluster.until(lambda: not disk.engine.spare_file, "it returns", 5)
-    assert find_oldest_release() != "0.12.0"
-
-
 @pytest.mark.parametrize("name", ["n1", "n2"])
 def test_a_hold_fails_while_a_database_is_away(name, store, monkeypatch):
     disk = Disk(store, name, monkeypatch, capacity=100, spare=600)

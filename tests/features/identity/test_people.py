@@ -17,12 +17,6 @@ from dynamo.features.access.enforced_access import EnforcedRequestAccess
 from dynamo.features.audit.rules import AuditEntry, AuditQuery
 from dynamo.features.identity import logouts
 from dynamo.features.identity.sessions import VerifiedLogin
-from dynamo.features.rollback.rules import (
-    access_key_obstacles,
-    bucket_obstacles,
-    identity_obstacles,
-)
-from dynamo.kernel.wire.protocol import RELEASE_0_7
 from tests.features.access.policies import allow, deny, document
 from tests.features.backup.conftest import Operator
 from tests.features.identity.oidc_store import OidcStore
@@ -396,39 +390,6 @@ def test_key_trust_warns_of_rules_that_do_not_tell_people_apart(store):
     output = store.dynamo("key trust app --issuer other --claim sub=ann")
     assert "the same for all users" in output
     assert "several issuers" in output
-
-
-def test_what_release_0_6_would_misread_needs_an_upgrade_and_prevents_a_rollback(
-    store, monkeypatch
-):
-    statement = allow("GetObject", "box/${jwt:sub}")
-
-    def change():
-        return [
-            store.set_bucket_policy(statement),
-            store.call(ADMIN, "PUT /v1/keys/app/policy", document(statement)).status,
-            store.add_issuer(max_session=900).status,
-            store.call(ADMIN, "POST /v1/issuers/idp/logout", {"subject": "bob"}).status,
-            store.sts(ROOT, Policy=json.dumps(document(statement))).status,
-        ]
-
-    assert change() == [204, 204, 200, 200, 200]
-    keys = store.features.access.keys
-    states = keys.buckets.table.states.values()
-    now_ms = store.cluster.wall_ms()
-    obstacles = (
-        *bucket_obstacles(states),
-        *access_key_obstacles(keys.table.keys),
-        *identity_obstacles(states, now_ms),
-    )
-    assert sum(each.needs == "0.7.0" for each in obstacles) == 4
-    assert [each.code for each in identity_obstacles(states, now_ms + 43_200_001)] == [
-        "issuer_settings"
-    ]
-    protocol = type(keys.buckets.view.protocol)
-    monkeypatch.setattr(protocol, "members_before", lambda _, v: ["n2"] * (v >= RELEASE_0_7))
-    assert change() == [501] * 5
-    assert store.can_read(store.start_session())
 
 
 def test_an_unverified_address_does_not_escape_a_deny():

@@ -16,7 +16,6 @@ from dynamo.errors import AccessDenied
 from dynamo.features.identity import issuer_cache
 from dynamo.features.identity.rules.identity_token import ALGORITHMS, parse_key_set, parse_token
 from dynamo.features.identity.rules.trust import TrustRule
-from dynamo.features.rollback.rules import bucket_obstacles
 from tests.features.identity.oidc_store import OidcStore
 from tests.features.identity.sts_store import FORM, sts_error
 from tests.support.issuer import DISCOVERY, URL, key_set, private_key
@@ -241,12 +240,3 @@ def test_a_node_without_pyjwt_explains_what_to_install(store, monkeypatch):
     token = store.token()
     monkeypatch.setitem(sys.modules, "jwt", None)
     assert "cannot load PyJWT" in store.log_in(token).text("Error/Message")
-
-
-def test_issuers_need_all_nodes_upgraded_and_prevent_a_rollback(store, monkeypatch):
-    buckets = store.features.access.keys.buckets
-    assert [each.code for each in bucket_obstacles(buckets.table.states.values())] == ["issuers"]
-    monkeypatch.setattr(type(buckets.view.protocol), "members_before", lambda *_: ["n2"])
-    assert b"Upgrade n2" in store.add_issuer().body
-    assert store.call(ADMIN, "DELETE /v1/issuers/idp").status == 204
-    assert not list(bucket_obstacles(buckets.table.states.values()))

@@ -81,7 +81,6 @@ def test_only_the_finish_applies_the_postponed_settings_and_admits_clients(plain
     assert b"migration" in refusal.body
     site.cluster.pass_time(10)
     assert "migration_unfinished" in list_problem_codes(site)
-    assert b"unfinished_migrations" in site.admin("GET /v1/rollback").body
 
     plain.run("--finish")
     assert read_postponed(site) == (200, 200, 1000)
@@ -92,7 +91,6 @@ def test_only_the_finish_applies_the_postponed_settings_and_admits_clients(plain
     assert plain.bucket().put("a", b"2").status == 200
     site.cluster.pass_time(10)
     assert "migration_unfinished" not in list_problem_codes(site)
-    assert b"unfinished_migrations" not in site.admin("GET /v1/rollback").body
 
 
 def test_abandoning_needs_no_source_and_applies_nothing(plain):

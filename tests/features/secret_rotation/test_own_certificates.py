@@ -58,15 +58,11 @@ class CertifiedCluster(Rotating):
         members = (name for name in self.world.running() if name != "n3")
         assert not any(self.world.node(name).view.is_healthy("n3") for name in members)
 
-    def list_obstacles(self) -> list[str]:
-        return [obstacle["code"] for obstacle in self.ask("/v1/rollback")["obstacles"]]
-
 
 def test_an_excluded_node_stays_out_and_its_replacement_joins(tmp_path, monkeypatch):
     cluster = CertifiedCluster(tmp_path, monkeypatch, {"n1": 2})
     cluster.exclude_n3()
     assert "Before n3 can rejoin" in explain_completion(cluster.ask("/v1/secret"))
-    assert "excluded_nodes" in cluster.list_obstacles()
     cluster.restart("n1")
     cluster.start("n3")
     cluster.check_n3_is_out()
@@ -131,7 +127,6 @@ def test_proofs_begin_only_with_an_exclusion_that_all_members_support(tmp_path, 
     message = explain_completion(cluster.ask("/v1/secret", at="n2"))
     assert "NOT lock out n3" in message
     assert "0.9.0 or later runs on n1." in message
-    assert "excluded_nodes" not in cluster.list_obstacles()
 
     versions["n1"] = RELEASE_0_9
     cluster.rotate("n3")
