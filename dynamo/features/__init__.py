@@ -62,7 +62,6 @@ Setup, diagnosis and upgrades:
     apply               buckets and access keys from a YAML file
     shared_settings     checks that the members agree on their shared settings
     trace               live request tracing
-    rollback            the oldest release that can still run the cluster
-    old_formats         reads values in the formats of earlier releases
-    first_release       compatibility with members that run the first release
+    rollback            whether the cluster can return to the previous release
+    old_formats         reads values in formats that are no longer written
 """

@@ -5,8 +5,8 @@ proxy. `Forwarded` (RFC 7239) and `X-Real-IP` are never believed: a proxy that s
 headers passes the others on as the client wrote them.
 
 A proxy that buffers a body reports for how long in the zone of the address that it writes into
-`X-Forwarded-For`, as in `192.0.2.1%age=9.5s`. Older nodes ignore a zone. A header of its own could
-be forged, because a proxy that does not know it passes it on.
+`X-Forwarded-For`, as in `192.0.2.1%age=9.5s`. A header of its own could be forged, because
+a proxy that does not know it passes it on.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The mapping between hosts (machines) and ring members (their processes).
 
 A host's primary member has the host's name, such as `n1`; the others are `n1/2`, `n1/3` and so on.
-No release allows a slash in `node.name`, so a member's name identifies its host.
+`node.name` cannot contain a slash, so a member's name identifies its host.
 
 In majority decisions each host has one vote, cast by its primary member. Changing the number of
 processes therefore does not affect any majority.

@@ -55,8 +55,6 @@ from dynamo.features.feed.service import FeedComponents
 from dynamo.features.file_operations.copies_api import CopiesApi
 from dynamo.features.file_operations.uploads_api import UploadsApi
 from dynamo.features.file_operations.versions_api import VersionDeletionApi
-from dynamo.features.first_release.responder import FirstReleaseResponder
-from dynamo.features.first_release.service import FirstRelease
 from dynamo.features.identity.service import IdentityService
 from dynamo.features.lifecycle.task import LifecycleTask
 from dynamo.features.merge_conflicts.api import MergeConflictsApi
@@ -72,6 +70,7 @@ from dynamo.features.mirrors.tombstones import MirrorTombstonePolicy
 from dynamo.features.multicore.processes import LocalProcesses
 from dynamo.features.object_lock.api import FileLocksApi
 from dynamo.features.object_lock.buckets import BucketLocked, LockedBucketGuard
+from dynamo.features.old_formats.context_tokens import CompatibleContextTokens
 from dynamo.features.rebuild.api import RebuildApi
 from dynamo.features.rebuild.service import AutomaticRebuild
 from dynamo.features.restore.api import RestoreApi
@@ -122,7 +121,7 @@ def build_extensions(config: Config, env: Environment) -> ExtensionPoints:
     return ExtensionPoints(
         audit=RequestObservers(config, env),
         messages=PEER_MESSAGES,
-        older_members=FirstRelease,
+        context_tokens=CompatibleContextTokens,
         has_feed_consumers=has_feed_consumers,
         coordinator=partial(_build_coordinator_extensions, config, env),
     )
@@ -199,14 +198,12 @@ class FeatureServices:
 
     def _add_peer_handlers(self) -> None:
         kernel = self._kernel
-        coordinator = kernel.coordinator
         kernel.replica.local.handlers |= {
             AuditSearch: self.audit.search,
             FeedWake: self.changes.waiters.wake,
             ObstaclesRead: list_obstacles,
             ScrubSlice: ScrubSliceHandler(kernel, self.erasure_coding).handle,
             TraceRead: partial(self._tracer.read, kernel.limits.running),
-            **FirstReleaseResponder(coordinator.replicas.writer, coordinator.buckets).handlers(),
             **self.acceptor.handlers(),
             **self.access.setup.handlers(),
             **self.aside.handlers(),

@@ -10,8 +10,6 @@ from dynamo.features.deliveries import messages as deliveries
 from dynamo.features.disks import messages as disks
 from dynamo.features.erasure_coding import messages as codes
 from dynamo.features.feed import messages as feed
-from dynamo.features.first_release import messages as first_release
-from dynamo.features.first_release.substitutes import SUBSTITUTES
 from dynamo.features.key_usage import messages as key_usage
 from dynamo.features.multicore import messages as multicore
 from dynamo.features.rebuild import messages as rebuild
@@ -32,7 +30,6 @@ PEER_MESSAGES = MessageDecoderTable(
     deliveries.MESSAGES,
     disks.MESSAGES,
     feed.MESSAGES,
-    first_release.MESSAGES,
     health.MESSAGES,
     key_usage.MESSAGES,
     multicore.MESSAGES,
@@ -42,5 +39,4 @@ PEER_MESSAGES = MessageDecoderTable(
     secret_rotation.MESSAGES,
     shared_settings.MESSAGES,
     trace.MESSAGES,
-    substitutes=SUBSTITUTES,
 )

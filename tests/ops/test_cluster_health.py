@@ -110,20 +110,6 @@ def test_a_node_without_a_report_is_never_healthy():
     assert "The health of n3 is unknown." in cluster.say("wait --timeout 1", 1)
 
 
-def test_an_older_node_is_asked_directly_or_is_unknown_without_a_warning(monkeypatch):
-    cluster = BalancedFleet()
-    protocol = cluster.world.node("n1").view.protocol
-    monkeypatch.setattr(
-        type(protocol), "version_of", lambda _, name: HealthRead.since - (name == "n3")
-    )
-    for line in ("status", "doctor", "wait"):
-        assert "The health of n3 is unknown." in cluster.say(line, 0)
-    cluster.reaches_members = True
-    assert "Healthy." in cluster.say("status", 0)
-    cluster.break_disk("n3", "Input/output error")
-    assert "n3 z1 disk failing" in cluster.say("status", 11)
-
-
 def test_a_host_reports_for_all_its_processes():
     cluster = BalancedFleet(with_disks=1)
     cluster.fill_disk("n3/2")
@@ -147,21 +133,14 @@ def test_wait_ends_but_calls_no_node_healthy_whose_disk_is_filling():
     assert cluster.say("wait", 0).endswith(f"All nodes are up. {problem.says}")
 
 
-def test_wait_repeats_each_warning_of_status_also_of_an_older_node(monkeypatch):
+def test_wait_repeats_each_warning_of_status():
     cluster = BalancedFleet()
-    cluster.reaches_members = True
     codes = ("node_slow", "clock_off", "certificate_ends", "future_code")
     problems = [Problem(code, "warn", "n3", f"n3 has {code}.", "") for code in codes]
     cluster.world.node("n3").self_check.features.append(SimpleNamespace(problems=problems.copy))
-    outputs = [cluster.say("wait", 0)]
-    protocol = cluster.world.node("n1").view.protocol
-    monkeypatch.setattr(
-        type(protocol), "version_of", lambda _, name: HealthRead.since - (name == "n3")
-    )
-    outputs.append(cluster.say("wait", 0))
-    for output in outputs:
-        assert "healthy" not in output
-        assert all(problem.says in output for problem in problems)
+    output = cluster.say("wait", 0)
+    assert "healthy" not in output
+    assert all(problem.says in output for problem in problems)
 
 
 def test_audit_misses_an_evicted_node_only_for_a_period_in_which_it_was_up():

@@ -104,17 +104,6 @@ def test_a_full_node_without_a_quorum_is_not_ready() -> None:
     assert not is_ready(s3, "n1")
 
 
-def test_an_older_member_counts_only_if_it_passes_its_own_check() -> None:
-    s3 = S3Cluster(2)
-    topics = s3.cluster.nodes["n2"].self_check.processes.topics
-    handler = topics["readiness"]
-    topics["readiness"] = lambda argument: handler("")
-    inject(s3, n1=READ_ONLY)
-    assert list_ready(s3) == ["n2"]
-    inject(s3, n2=FULL)
-    assert is_ready(s3, "n1")
-
-
 def test_a_node_leaves_once_another_has_recovered() -> None:
     s3 = S3Cluster(2)
     inject(s3, n1=FULL, n2=FULL)

@@ -63,26 +63,6 @@ def test_read_errors_promise_nothing_but_prove_no_outage(cluster: CommandedClust
     assert read_figures(cluster) == (0, 0)
 
 
-def test_the_handshake_stands_in_for_an_older_report(cluster: CommandedCluster) -> None:
-    world = cluster.world
-    for name in ("n1", "n2"):
-        world.node(name).kernel.storage.disk.health.space = replace(SPACE, id="system")
-    cluster.ask("/v1/cluster")
-    redundancy = world.node("n1").kernel.redundancy
-    reports = dict(world.schedule.wait(redundancy.survey()).reports)
-    reports["n2"] = replace(reports["n2"], is_ready=None, devices=())
-    assert redundancy.availability.assess(reports).domains.shared == (("n1", "n2"),)
-
-    health = world.node("n2").kernel.storage.disk.health
-    health.space = SPACE
-    cluster.ask("/v1/cluster")
-    assert redundancy.availability.assess(reports).spare == 1
-    health.record_fault("check", StorageFull())
-    cluster.run(6)
-    cluster.ask("/v1/cluster")
-    assert redundancy.availability.assess(reports).spare == 0
-
-
 def share_a_disk(cluster: CommandedCluster, *names: str) -> None:
     for name in names:
         cluster.world.node(name).kernel.storage.disk.health.space = replace(SPACE, id="system")

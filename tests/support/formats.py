@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
-from dynamo.features.first_release.tokens import UNSIGNED_FORMAT
+from dynamo.features.old_formats.context_tokens import UNSIGNED_FORMAT
 from dynamo.kernel.storage.disk.engine import TABLES
 from dynamo.kernel.wire.message import PeerMessage, PeerReply, PeerRequest
 from dynamo.kernel.wire.node_info import NodeInfo

@@ -28,8 +28,6 @@ def decode_replies(data: bytes) -> list[PeerReply]:
 class SameRelease:
     """The versions of members that all run this release."""
 
-    has_first_release = False
-
     def version_of(self, name: str) -> int:
         return SPEAKS[1]
 

@@ -24,7 +24,7 @@ from dynamo.kernel.ring.recovery import PartitionPullTracker
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.directory.identity import detect_copied_directory
 from dynamo.kernel.storage.state.protocol_store import ProtocolVersionStore
-from dynamo.kernel.wire.protocol import RELEASE_0_1, SPEAKS
+from dynamo.kernel.wire.protocol import SPEAKS
 from dynamo.kernel.wire.request_signing import Signer
 
 PEER_TIMEOUT_S = 1.0
@@ -76,11 +76,9 @@ class ClusterParts:
             is_slow=lambda: storage.disk.preloader.is_needed,
             is_quiet=storage.records.in_flight.is_quiet,
         )
-        self.identity = self._build_identity(extensions)
+        self.identity = self._build_identity()
         self.protocol = self.identity.protocol
         self.view = self._build_view()
-        make_older = extensions.older_members
-        self.older = None if make_older is None else make_older(self.view, env.reactor)
         self.agreed_clock = AgreedClock(self.view.peers, env.reactor, env.wall_clock)
         detect_copied_directory(storage.engine, settings.node.data_dir, env.rng)
         self.ring_changes = HostRemovalService(self.view.layouts, self.view, storage.buckets)
@@ -99,15 +97,10 @@ class ClusterParts:
         """True if peers need the cluster secret in addition to the operator's certificate."""
         return self.authenticator is not None and self.authenticator.requires_proof
 
-    def _build_identity(self, extensions: ExtensionPoints) -> NodeIdentity:
+    def _build_identity(self) -> NodeIdentity:
         settings = self._settings
         env = self._env
         storage = self._storage
-        oldest, newest = self.speaks
-        protocol_range = (
-            oldest if extensions.older_members else max(oldest, RELEASE_0_1),
-            newest,
-        )
         protocol_store = ProtocolVersionStore(storage.engine, storage.committer)
         return NodeIdentity(
             config=settings,
@@ -128,7 +121,7 @@ class ClusterParts:
             disks=env.disks,
             protocol=ProtocolVersionTracker(
                 settings.node.name,
-                protocol_range,
+                self.speaks,
                 protocol_store,
                 storage.layout_store,
                 storage.buckets.retaining_names,

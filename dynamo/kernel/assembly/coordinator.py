@@ -21,7 +21,6 @@ from dynamo.kernel.coordinator.writes import WriteCoordinator
 from dynamo.kernel.model.bucket_limits import BucketLimits
 from dynamo.kernel.model.hybrid_clock import StampClock
 from dynamo.kernel.settings import Settings
-from dynamo.kernel.wire.context_token import ContextTokenCodec
 from dynamo.kernel.wire.peer_messages import Reserve
 from dynamo.runtime.memory_budget import MemoryBudget
 
@@ -54,7 +53,6 @@ def build_coordinator(
         reserver=replica.reserver,
         maybe_deleted_buckets=storage.buckets.in_doubt_ids,
         has_feed_consumers=partial(_has_feed_consumers, extensions, storage, cluster),
-        older_members=cluster.older,
         migrating=storage.buckets.migrating,
     )
     buckets = _build_bucket_coordinator(settings, env, storage, cluster, rng, stamps)
@@ -64,13 +62,7 @@ def build_coordinator(
     replicas = Replicas(buckets, writer, rng)
     size_limit = min(limits.max_object_bytes, BODY_BYTES_MAX)
     bodies = BodyReplicator(view, clock, rng, size_limit, timeout, budget, env.in_thread, env.spool)
-    secrets = settings.cluster.listed_secrets
-    older_members = cluster.older
-    tokens = (
-        ContextTokenCodec(secrets, view)
-        if older_members is None
-        else older_members.context_tokens(secrets)
-    )
+    tokens = extensions.context_tokens(settings.cluster.listed_secrets, view)
     return Coordinator(replicas, bodies, tokens, extensions.coordinator(replicas))
 
 
@@ -101,7 +93,6 @@ def _build_bucket_coordinator(
         rng=rng,
         grace_s=limits.deleted_bucket_grace,
         notify=env.journal.publish,
-        older_members=cluster.older,
         stamps=stamps,
     )
 

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import attrs
-from twisted.internet.interfaces import IReactorTime
 
 from dynamo.http.site import Audit
 from dynamo.kernel.coordinator.extension_points import CoordinatorExtensions
-from dynamo.kernel.coordinator.older_members import FirstReleaseCompat
 from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.peers.message_table import KERNEL_MESSAGES, MessageDecoderTable
+from dynamo.kernel.wire.context_token import ContextTokenCodec
 
 
 @attrs.frozen(kw_only=True, repr=False)
@@ -26,8 +25,10 @@ class ExtensionPoints:
     messages: MessageDecoderTable = KERNEL_MESSAGES
     """The registry of inter-node message types."""
 
-    older_members: Callable[[ClusterView, IReactorTime], FirstReleaseCompat] | None = None
-    """Factory of the compatibility layer for members that run the first release."""
+    context_tokens: Callable[[Sequence[str | None], ClusterView], ContextTokenCodec] = (
+        ContextTokenCodec
+    )
+    """Factory of the codec for causal contexts, given the cluster secrets."""
 
     coordinator: Callable[[Replicas], CoordinatorExtensions] = lambda replicas: (
         CoordinatorExtensions()

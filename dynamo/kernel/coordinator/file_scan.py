@@ -85,7 +85,4 @@ class FileScan:
                 return []
             partition = view.ring.partition(scan.first_request.bucket_id, scan.first_request.prefix)
             nodes.update(view.ring.owners(partition, scan.quorum.copies))
-        for node in nodes:
-            if not view.is_healthy(node) or view.protocol.version_of(node) < FindDeadRange.since:
-                return []
-        return sorted(nodes)
+        return sorted(nodes) if all(map(view.is_healthy, nodes)) else []

@@ -87,8 +87,6 @@ class DeadKeySkippingScan:
         """Skip the dead keys that directly follow `after`. Return the position reached."""
         scan = self._scan
         self._unlisted_count = 0
-        if not all(map(self._can_find_dead_range, scan.nodes)):
-            return after
         first_request = scan.first_request
         end_key = first_request.prefix + AFTER_ALL
         position = after
@@ -101,9 +99,6 @@ class DeadKeySkippingScan:
         has_saved = scan.skip_dead(position)
         self._threshold = UNLISTED_MIN if has_saved else min(2 * self._threshold, UNLISTED_MAX)
         return position
-
-    def _can_find_dead_range(self, node: str) -> bool:
-        return self._scan.view.protocol.version_of(node) >= FindDeadRange.since
 
     async def _find_dead_range_end(self, op: FindDeadRange) -> bytes:
         """Return the position up to which the keys are dead on all scanned nodes.
@@ -135,11 +130,7 @@ class DeadKeySkippingScan:
         view = self._scan.view
         scanned_nodes = self._scan.nodes
         for node in [member.name for member in view.ring.members]:
-            if (
-                node not in scanned_nodes
-                and view.is_healthy(node)
-                and self._can_find_dead_range(node)
-            ):
+            if node not in scanned_nodes and view.is_healthy(node):
                 Deferred.fromCoroutine(self._warm_up(node, op))
 
     async def _warm_up(self, node: str, op: FindDeadRange) -> None:

@@ -16,7 +16,7 @@ replicas sync in parallel.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping
 from functools import partial
 
 import attrs
@@ -29,7 +29,6 @@ from dynamo.kernel.coordinator.client_retries import OtherAttemptStored, RetryDe
 from dynamo.kernel.coordinator.issuer_affinity import IssuerAffinity, KeyInFlight
 from dynamo.kernel.coordinator.local_writes import LocalWrite, LocalWrites
 from dynamo.kernel.coordinator.migration_guard import require_record_writer
-from dynamo.kernel.coordinator.older_members import FirstReleaseCompat
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.coordinator.reads import ReadCoordinator, ReplicaResponses
 from dynamo.kernel.coordinator.replication import ReplicaFanOut, ReplicationContext
@@ -46,7 +45,6 @@ from dynamo.kernel.ring.preference_list import PreferenceList
 from dynamo.kernel.storage.disk.health import DiskStalled
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 from dynamo.kernel.wire.peer_messages import Reserve, ReserveReply, StampRead
-from dynamo.kernel.wire.protocol import NEW_WRITE_CHECKS
 from dynamo.log import make_logger
 from dynamo.runtime.timeline import track_wait
 
@@ -66,7 +64,6 @@ class WriteCoordinator:
     """Ids of buckets for which an unresolved deletion may still take effect."""
     has_feed_consumers: Callable[[bytes], bool] = lambda bucket_id: False
     """Returns True if the change feed of the bucket with this id has consumers."""
-    older_members: FirstReleaseCompat | None = None
     migrating: Mapping[bytes, Bucket] = attrs.field(factory=dict)
     """See `BucketTable.migrating`."""
     reader: ReadCoordinator = attrs.field(init=False)
@@ -85,8 +82,6 @@ class WriteCoordinator:
 
         Raises `QuorumNotMet`, `StorageFull`, or `ResultReplaced` for a retry of a superseded write.
         """
-        if self.older_members is not None and self.older_members.would_damage(request):
-            await self.older_members.exclude("this kind of file")
         replication = self.replication
         stamp = replication.stamps.tick(after=request.after)
         epoch = replication.in_flight.enter()
@@ -357,17 +352,7 @@ class QuorumWrite:
     async def _reserve_and_replicate(self) -> WriteResult:
         """Reserve a dot, create the version in memory, and send it to all replicas."""
         request = self.request
-        older_members = self.writer.older_members
-        outcome = await (
-            self._reserve_dot(request, self.issuers)
-            if older_members is None
-            else older_members.forward_or_reserve(
-                request, self.issuers, self.stamp, self._reserve_dot
-            )
-        )
-        if isinstance(outcome, WriteResult):
-            return outcome  # A first-release member has executed the whole write.
-        issuer, reservation = outcome
+        issuer, reservation = await self._reserve_dot()
         if self.may_be_stored:
             is_new = reservation.is_current and not reservation.record.has_write(request.write_id)
             await self._rule_out_earlier_attempt(issuer, is_new)
@@ -390,13 +375,13 @@ class QuorumWrite:
             fan_out, issuer if reservation.actor else self.replication.view.name
         )
 
-    async def _reserve_dot(
-        self, request: WriteRequest, names: Sequence[str]
-    ) -> tuple[str, ReserveReply]:
-        """Reserve a dot from one of `names`, and return that node's name and reply.
+    async def _reserve_dot(self) -> tuple[str, ReserveReply]:
+        """Reserve a dot from one of the `issuers`, and return that node's name and reply.
 
         A delete with a context needs a dot only in a last-write-wins bucket.
         """
+        request = self.request
+        names = self.issuers
         quorum = request.quorum
         write_id = b"" if request.draft is None else request.draft.write
         if request.draft is None and quorum.keeps_latest:
@@ -491,9 +476,7 @@ class QuorumWrite:
         view = self.replication.view
         if request.attempt is None or request.attempt.is_retry or not self.preference.is_stable:
             return False
-        if request.quorum.n > request.quorum.permanent_n or not view.protocol.all_support(
-            NEW_WRITE_CHECKS
-        ):
+        if request.quorum.n > request.quorum.permanent_n:
             return False
         reserves_dot = request.draft is not None and self.issuers[0] != view.name
         return request.needs_timestamp_read or reserves_dot

@@ -1,7 +1,7 @@
 """Has an owner read back many records and their chunks, in few requests.
 
 Nothing is sent or repaired here. A record that is not confirmed, for whatever reason, is left to
-`verification`. That includes all records if the owner runs a release before 0.7.0.
+`verification`.
 """
 
 from __future__ import annotations

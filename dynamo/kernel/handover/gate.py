@@ -190,7 +190,7 @@ class HandoverGate:
         return self.countersign(file_id)
 
     def countersign(self, file_id: bytes) -> AsideReceipt:
-        """Renew the receipt of the member that has restored a file. Release 0.8.0 ignores holds."""
+        """Renew the receipt of the member that has restored a file, unless a hold is active."""
         self._require_no_hold()
         return AsideReceipt(file_id)
 

@@ -31,7 +31,6 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
 from dynamo.kernel.wire.peer_messages import Merge, MergeDamaged, Read
-from dynamo.kernel.wire.protocol import FIRST_RELEASE
 from dynamo.runtime.outcomes import gather_results
 
 CONFIRMED_AT_ONCE = 4 * VERIFY_BATCH
@@ -205,10 +204,7 @@ class CopyVerifier:
     async def _has_record(self, owner: str, merge: Merge) -> bool:
         read = Read(merge.bucket_id, merge.key, True, is_background=True)
         reply = await self.view.replica(owner).call(read)
-        record = merge.record
-        if self.view.protocol.version_of(owner) == FIRST_RELEASE:
-            record = record.as_unsettled()  # That release stores the tombstone, but drops the flag.
-        return reply.record.covers(record, latest=merge.latest)
+        return reply.record.covers(merge.record, latest=merge.latest)
 
     async def _verify_content(
         self, owners: Sequence[str], merge: Merge, digests: Sequence[bytes]

@@ -32,7 +32,6 @@ from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
 from dynamo.kernel.replica.bucket_sync import BucketSync
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.protocol import BUCKET_RANGES
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Semaphore
 
@@ -163,9 +162,8 @@ class Handshakes:
             hello = await self._fetch_hello(peer)
             await self._host.learn_layout(peer.replica, hello)
             await self._protocol.update_from_hello(peer.member, hello)
-            has_ranges = hello.versions[1] >= BUCKET_RANGES
             note_update = partial(self._note_update, name)
-            sync = BucketSync(self._buckets, peer.replica, self._clock, has_ranges, note_update)
+            sync = BucketSync(self._buckets, peer.replica, self._clock, note_update)
             buckets_differ = not self._buckets.has_digest(hello.buckets)
             if buckets_differ:
                 await sync.pull()

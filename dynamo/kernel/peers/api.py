@@ -7,8 +7,8 @@
     GET /peer/hello?for=NAME this node's `NodeInfo` and its view of NAME; gossip's TCP probe
     POST /peer/state         exchange full member lists
 
-With `cluster.secret`, peers authenticate by mutual TLS. Releases that predate TLS sign each request
-instead (`dynamo.kernel.wire.request_signing`).
+With `cluster.secret`, peers authenticate by mutual TLS. Requests to a member that does not
+advertise TLS are signed instead (`dynamo.kernel.wire.request_signing`).
 """
 
 from __future__ import annotations
@@ -188,7 +188,7 @@ class PeerApi:
     ) -> str:
         """Return the reason to reject a whole batch, or "" to accept it."""
         if origin is not None and self._local_member.protocol.is_refused(origin.name):
-            return f"{origin.name} runs a release that would damage newer data. Upgrade it."
+            return f"{origin.name} runs a release that is too old for this cluster. Upgrade it."
         has_records = any(op_type.is_fenced for op_type in op_types)
         reaches_outdated = all(op_type.reaches_outdated for op_type in op_types)
         if reason := self._local_member.refusal_reason(
@@ -224,10 +224,9 @@ class PeerApi:
         """Return the request body, or None if its signature is missing or invalid.
 
         To avoid buffering large unauthenticated bodies, the signature of the length (`ANNOUNCED`)
-        is checked first. Nodes of the first release do not send that header.
+        is checked first.
         """
-        is_unchecked = type(request.body) is not BufferedBody and not request.isSecure()
-        if is_unchecked and not self._local_member.protocol.has_first_release:
+        if type(request.body) is not BufferedBody and not request.isSecure():
             signature = (request.header(ANNOUNCED.lower()) or "").encode("latin-1")
             signed_fields = request.method, request.uri, request.body.length
             if not self._signer.verify_length(self._wall_clock(), signature, *signed_fields):

@@ -4,8 +4,8 @@ Certificates are derived from the cluster secret, or issued by the operator's CA
 The client also verifies the member name, so it never sends data to another node that has taken over
 the address.
 
-Plaintext is also accepted while a secret is being introduced, or while members predate TLS
-(`dynamo.http.optional_tls`).
+Plaintext is also accepted while a secret is being introduced, or while a member does not advertise
+TLS (`dynamo.http.optional_tls`).
 """
 
 from __future__ import annotations
@@ -94,8 +94,8 @@ def member_certificate(
 def accepts_plaintext(cluster: ClusterConfig, members: Iterable[MemberRecord]) -> bool:
     """Return True if the cluster port must accept plaintext connections.
 
-    That is needed for members that predate TLS, and while a secret is being introduced. It is never
-    allowed with operator-issued certificates, because the secret alone would bypass the CA.
+    That is needed while a secret is being introduced, and to greet a member without TLS. It is
+    never allowed with operator-issued certificates, because the secret alone would bypass the CA.
     """
     if cluster.tls.cert is not None:
         return False

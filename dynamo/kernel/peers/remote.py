@@ -49,7 +49,7 @@ from dynamo.kernel.wire.message import (
 )
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import CHUNK_LISTS, FILE_SCANS, SCANS, ErrorReply
-from dynamo.kernel.wire.protocol import CHUNK_BATCHES, EXACT_CHUNK_ERRORS, FIRST_RELEASE, UNKNOWN
+from dynamo.kernel.wire.protocol import OLDEST
 
 CLIENT_LANES = (READS, WRITES, SCANS, FILE_SCANS, CHUNK_LISTS)
 """Request classes that affect client latency, and are therefore pipelined to distant peers."""
@@ -93,24 +93,11 @@ class RemoteReplica:
         self.latency = self.link.latency
 
     def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
-        min_version = op.since
-        if (
-            min_version > FIRST_RELEASE
-            and UNKNOWN < self._protocol.version_of(self.name) < min_version
-        ):
-            return self._call_older_release(op)
+        if op.since > OLDEST and OLDEST <= self._protocol.version_of(self.name) < op.since:
+            # Sending it would fail its whole batch.
+            return fail(PeerRefused(self.name, "needs an upgrade for this operation"))
         lane = op.select_lane()
         return (self._queues.get(lane) or self._add_queue(op, lane)).call(op)
-
-    def _call_older_release(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
-        """Handle a request that the peer's older release does not support.
-
-        Sending it would fail its whole batch, so emulate it with older messages or fail it locally.
-        """
-        substitute = self._client.messages.substitutes.get(type(op))
-        if substitute is None:
-            return fail(PeerRefused(self.name, "runs an older release, which lacks this operation"))
-        return substitute(self, op)
 
     def fail_pending(self) -> None:
         error = PeerUnreachable(self.name, "is down", sent=False)
@@ -146,7 +133,7 @@ class RemoteReplica:
         self, digest: bytes, data: bytes, upload: bytes = b"", *, is_verified: bool = False
     ) -> Deferred[None]:
         # Signed requests are not batched: the peer would have to buffer a batch to verify it.
-        if self._protocol.version_of(self.name) < CHUNK_BATCHES or self.link.needs_signature:
+        if self.link.needs_signature:
             status = Deferred.fromCoroutine(self._send_chunk(digest, data, upload))
         else:
             self._chunks = self._chunks or ChunkQueue(self._client.reactor, self._send_chunks)
@@ -176,8 +163,7 @@ class RemoteReplica:
 
         A rejected batch is bisected, so that only the offending request fails.
         """
-        if self._protocol.is_refused(self.name):
-            raise PeerUnreachable(self.name, "runs a release that is too old", sent=False)
+        self._require_accepted()
         body = encode_batch(ops, None if self._is_anonymous else self._local_member.origin())
         send = self._request_with_retry if ops[0].is_idempotent else self.link.request
         timeout = None
@@ -199,6 +185,11 @@ class RemoteReplica:
             self._local_member.record_origin(origin)
         return replies
 
+    def _require_accepted(self) -> None:
+        """Treat a refused member as down. It gets only `hello` and the exchange of member lists."""
+        if self._protocol.is_refused(self.name):
+            raise PeerUnreachable(self.name, "runs a release that is too old", sent=False)
+
     async def _request_with_retry(
         self, method: str, path: str, body: Body, timeout: float | None = None, *, cost: float
     ) -> tuple[int, bytes]:
@@ -219,6 +210,7 @@ class RemoteReplica:
         self, method: str, path: str, body: Body = b"", count: int = 1
     ) -> tuple[int, bytes]:
         """Read or write `count` chunks. Concurrent transfers share the link, so each costs more."""
+        self._require_accepted()
         self._chunks_in_flight += count
         try:
             return await self._request_with_retry(
@@ -230,16 +222,12 @@ class RemoteReplica:
     async def _read_chunk(self, digest: bytes, start: int, stop: int | None) -> bytes:
         query = "" if stop is None else f"?range={start}-{stop}"
         code, data = await self._transfer_chunks("GET", f"/peer/chunks/{digest.hex()}{query}")
-        if code not in (200, 206):
+        if code != (200 if stop is None else 206):
             raise self._read_error(digest, code, data)
-        return data if code == 206 else data[start:stop]  # Older releases ignore the range.
+        return data
 
     def _read_error(self, digest: bytes, code: int, body: bytes) -> DynamoError:
-        """Classify a failed chunk read: the chunk is missing, corrupt or unreadable.
-
-        Older releases return 404 for all three, so the error body decides. Their reports of
-        corruption may be I/O errors; a truly corrupt chunk is reported missing on the next read.
-        """
+        """Classify a failed chunk read: the chunk is missing, corrupt or unreadable."""
         try:
             refusal = msgspec.json.decode(body, type=_Refusal)
         except msgspec.DecodeError:
@@ -248,8 +236,7 @@ class RemoteReplica:
             return MissingChunks((digest,))
         if refusal.error not in (Corrupt.code, StorageFault.code):
             return PeerProtocolError(self.name, f"returned HTTP {code} for a chunk read")
-        is_exact = self._protocol.version_of(self.name) >= EXACT_CHUNK_ERRORS
-        error_type = Corrupt if refusal.error == Corrupt.code and is_exact else StorageFault
+        error_type = Corrupt if refusal.error == Corrupt.code else StorageFault
         return error_type(f"{self.name}: {refusal.detail}")
 
     async def _send_chunk(self, digest: bytes, data: bytes, upload: bytes) -> int:

@@ -40,7 +40,7 @@ class WitnessPanel:
             return False
         if intact_since := hello.standing.intact_since:
             return intact_since <= self.history.standing.prepared
-        return hello.lost is None  # Release 0.7.0 knows only the rollback of its present process.
+        return hello.lost is None  # No recovery is stored, but this process may need one.
 
     def is_recovering(self, name: str) -> bool:
         """Return True if a member has yet to recover lost data."""

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from dynamo.kernel.coordinator.quorum_options import Defaults, max_replicas, resolve_options
 from dynamo.kernel.coordinator.requests import STRICT, RequestOptions
-from dynamo.kernel.membership.layout.progress import DISK_BLOCKER
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.versions import has_versions
@@ -29,7 +28,6 @@ from dynamo.kernel.redundancy.rules.shards import FragmentPlacement
 from dynamo.kernel.redundancy.s3_usage import S3UsageTracker
 from dynamo.kernel.replica.read_dependencies import is_abandoned
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from dynamo.kernel.wire.redundancy_messages import MemberReport
 
 _DEFAULT_OPTIONS = RequestOptions()
@@ -122,20 +120,14 @@ class AvailabilityCache:
 
     def _find_impairment(self, name: str, report: MemberReport | None) -> Impairment:
         if report is None:
-            is_unreliable = self.view.protocol.version_of(name) >= REDUNDANCY_REPORTS
-        elif report.rejects_writes:
+            return Impairment.UNRELIABLE
+        if report.rejects_writes:
             return Impairment.UNWRITABLE
-        elif report.is_failing or not report.ring:
-            is_unreliable = True
-        elif report.is_ready is None:
-            # Releases up to 0.8.0 mention a full or hung disk only in their handshake.
-            is_unreliable = self.view.blocker(name) == DISK_BLOCKER
-        else:
-            is_unreliable = not report.is_ready
-        return Impairment.UNRELIABLE if is_unreliable else Impairment.NONE
+        is_reliable = report.ring and report.is_ready and not report.is_failing
+        return Impairment.NONE if is_reliable else Impairment.UNRELIABLE
 
     def _list_devices(self, name: str, report: MemberReport | None) -> tuple[str, ...]:
-        if report is not None and report.is_ready is not None:
+        if report is not None and report.ring:
             return report.devices
         peer = self.view.peers.by_name.get(name)
         return (peer.info.disk.id,) if peer and peer.info and peer.info.disk else ()

@@ -26,7 +26,6 @@ from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.storage.state.standing_store import PurgeStandingStore
 from dynamo.kernel.wire.message import AnyRequest
-from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from dynamo.kernel.wire.redundancy_messages import (
     InspectFiles,
     MemberReport,
@@ -171,12 +170,6 @@ class RedundancyService:
         buckets = self._records.buckets
         names = list_members(self.view)
         live_members = set(filter(view.is_healthy, names))
-        silent_members = live_members - reports.keys()
-        older_members = {
-            n
-            for n in silent_members - {view.name}
-            if view.protocol.version_of(n) < REDUNDANCY_REPORTS
-        }
         copy_counts = {bucket.properties.n or view.ring.copies for bucket in buckets.by_id.values()}
         return Survey(
             ring=view.ring,
@@ -194,10 +187,7 @@ class RedundancyService:
                 if supports_object_lock(bucket.properties)
             ),
             down=frozenset(names) - live_members,
-            silent=frozenset(silent_members - older_members),
-            older={m.name: not m.refill for m in view.members() if m.name in older_members}
-            if older_members
-            else {},
+            silent=frozenset(live_members - reports.keys()),
             availability=self.availability.assess(reports),
         )
 

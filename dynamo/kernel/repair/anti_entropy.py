@@ -26,7 +26,6 @@ from dynamo.kernel.background.task import Task
 from dynamo.kernel.repair.partition_sync import PartitionSync, RepairContext, RepairCounters
 from dynamo.kernel.replica.new_owners import RereplicationTracker
 from dynamo.kernel.ring.recovery import Pair
-from dynamo.kernel.wire.protocol import BUCKET_RANGES
 from dynamo.kernel.wire.tree_messages import TreeRoots
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import gather_results
@@ -321,8 +320,7 @@ class AntiEntropy(Task):
         """
         view = self.context.view
         merkle_index = self.context.records.merkle_index
-        is_older = view.protocol.version_of(peer) < BUCKET_RANGES
-        basis = self.context.trees.basis(for_older_release=is_older)
+        basis = self.context.trees.basis()
         op = TreeRoots(
             view.name,
             view.ring.partitions,

@@ -34,7 +34,6 @@ from dynamo.kernel.wire.control_messages import (
     TombstoneFence,
 )
 from dynamo.kernel.wire.message import PeerRequest, Reply
-from dynamo.kernel.wire.protocol import NUMBERED_PURGES
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.outcomes import gather_results
 
@@ -144,7 +143,7 @@ class PurgeRounds:
             )
             if not approved_indexes:
                 return None
-            generation = self._choose_generation(request, replies)
+            generation = _choose_generation(request, replies)
             keys = tuple([batch[index][:2] for index in approved_indexes])
             keys_by_index = dict(zip(approved_indexes, keys, strict=True))
             journal_round = _make_journal_round(generation, round_id, keys_by_index, replies)
@@ -172,15 +171,6 @@ class PurgeRounds:
     def _require_all_participants(self, names: Sequence[str]) -> None:
         if not set(names).issuperset(self.participants()):
             raise NotReady("The list of members has changed.")
-
-    def _choose_generation(self, check: object, replies: Sequence[TombstoneCheckReply]) -> int:
-        """Return a generation that no member has stored yet, or 0 if the round needs none.
-
-        Only tombstones protect against outdated records.
-        """
-        if isinstance(check, TombstoneCheck) and self.view.protocol.all_support(NUMBERED_PURGES):
-            return 1 + max(reply.generation for reply in replies)
-        return 0
 
     async def _drain_member(self, name: str, drain: TombstoneDrain) -> MessageOrigin:
         """Wait for a member's operations that began before the check, and return its fence.
@@ -215,17 +205,26 @@ class PurgeRounds:
         return [replies[name] for name in names]
 
 
+def _choose_generation(check: object, replies: Sequence[TombstoneCheckReply]) -> int:
+    """Return a generation that no member has stored yet, or 0 if the round needs none.
+
+    Only tombstones protect against outdated records.
+    """
+    if isinstance(check, TombstoneCheck):
+        return 1 + max(reply.generation for reply in replies)
+    return 0
+
+
 def _make_journal_round(
     generation: int,
     round_id: int,
     keys_by_index: Mapping[int, RecordId],
     replies: Sequence[TombstoneCheckReply],
 ) -> JournalRound | None:
-    """Combine the replies to a check. Return None if only older members have some tombstone."""
-    evidence = {index: record for reply in replies for index, record in reply.evidence.items()}
-    is_complete = evidence.keys() >= keys_by_index.keys() or all(reply.stamp for reply in replies)
-    if not (generation and is_complete):
+    """Combine the replies to a check. Return None if the round has no generation."""
+    if not generation:
         return None
+    evidence = {index: record for reply in replies for index, record in reply.evidence.items()}
     entries = [(*key, evidence[index]) for index, key in keys_by_index.items() if index in evidence]
     stamp = max(reply.stamp for reply in replies)
     return JournalRound(generation, round_id, stamp, pack_entries(entries))

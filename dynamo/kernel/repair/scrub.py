@@ -304,7 +304,7 @@ class _PageScrubResult:
     """Keys with a chunk whose reference count is missing."""
 
     without_outline: list[bytes] = attrs.Factory(list)
-    """Keys of long rows that an earlier release wrote without a summary."""
+    """Keys of long rows that are stored without a summary."""
 
     size: int = 0
 

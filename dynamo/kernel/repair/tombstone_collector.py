@@ -140,7 +140,7 @@ class TombstoneCollector(Task):
             self._failure = ""
         if not batch or not (is_due or is_full):
             return 0
-        if not (is_prompt or is_full) and self.view.protocol.all_support(TombstoneCandidates.since):
+        if not (is_prompt or is_full):
             return await self._purge_all_member_queues(names)
         self._queue.clear()  # A later scan finds the keys that fail.
         purged_count = await self.purge_everywhere(names, batch)

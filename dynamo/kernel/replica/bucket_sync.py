@@ -87,9 +87,6 @@ class BucketSync:
     _table: BucketTable
     _peer: Replica
     _clock: IReactorTime
-    _has_ranges: bool
-    """True if the peer's release answers `BucketDifference`."""
-
     _on_update: Callable[[], object] = lambda: None
     """Called whenever the peer turns out to have a newer state."""
 
@@ -140,7 +137,7 @@ class BucketSync:
     async def _pull_range(self, prefix: str, digest: int | None = None) -> bool:
         """Merge a range, unless it has the peer's `digest`. Return False without an index."""
         try:
-            if not (self._has_ranges and self._table.is_indexed):
+            if not self._table.is_indexed:
                 return False
             request = self._make_request(prefix, digest)
         except Corrupt as error:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dynamo.errors import PeerRefused, StorageFault
+from dynamo.errors import StorageFault
 from dynamo.kernel.interfaces import Replica
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.message import PeerReply
@@ -18,11 +18,7 @@ async def find_unverified(target: Replica, digests: Sequence[bytes]) -> list[byt
     bad_digests: list[bytes] = []
     for offset in range(0, len(digests), VERIFY_BATCH):
         batch = tuple(digests[offset : offset + VERIFY_BATCH])
-        try:
-            reply = await target.call(peer_messages.ChunksVerify(batch))
-        except PeerRefused:  # An older release verifies only the chunks that it sends.
-            reply = peer_messages.ChunksReply(tuple(await find_unreadable(target, batch)))
-        bad_digests += reply.digests
+        bad_digests += (await target.call(peer_messages.ChunksVerify(batch))).digests
     return bad_digests
 
 

@@ -145,10 +145,7 @@ class TombstonePurgeResponder:
             view = self.records.engine.view()
             if op.start is None:
                 return control_messages.JournalReply(purge_journal.read_header(view).coverage)
-            coverage, rounds, next_start = purge_journal.read_page(view, op.start)
-            if not op.takes_inherited:
-                coverage, rounds = purge_journal.omit_inherited(coverage, rounds)
-            return control_messages.JournalReply(coverage, rounds, next_start)
+            return control_messages.JournalReply(*purge_journal.read_page(view, op.start))
 
         return self.records.preloader.call(read)
 

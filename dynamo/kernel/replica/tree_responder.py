@@ -69,14 +69,9 @@ class MerkleTreeResponder:
             tree_messages.Pull: self._handle_pull,
         }
 
-    def basis(self, *, for_older_release: bool) -> str:
+    def basis(self) -> str:
         """Return a fingerprint of the bucket states, which decide what the trees cover."""
-        digest = self.buckets.digest(for_older_release=for_older_release)
-        return f"{digest}/{self.buckets.default_copies}"
-
-    def _matches_bucket_fingerprint(self, basis: str) -> bool:
-        digest, _, copies = basis.partition("/")
-        return copies == str(self.buckets.default_copies) and self.buckets.has_digest(digest)
+        return f"{self.buckets.digest()}/{self.buckets.default_copies}"
 
     def check_awaits_handoff(self) -> bool:
         """Return True if anti-entropy should wait. A re-replication depends on it, and may not."""
@@ -95,7 +90,7 @@ class MerkleTreeResponder:
     def note_comparison(self, pair: Pair, is_equal: bool, basis: str) -> None:
         """Record the result of a root comparison. `basis` is the peer's bucket fingerprint."""
         # Equal trees prove nothing if one of them does not have all keys yet.
-        if not self.buckets.previous_copies or self._matches_bucket_fingerprint(basis):
+        if not self.buckets.previous_copies or basis == self.basis():
             self.exchanges.record_comparison(pair, self.wall_clock(), is_equal)
 
     def last_compared(self, bucket_id: bytes, key: bytes) -> float | None:
@@ -144,7 +139,7 @@ class MerkleTreeResponder:
             raise BadRequest("bad_tree", f"This node has {shape.partitions} partitions.")
         roots = []
         incomplete_partitions = []
-        if op.basis and not self._matches_bucket_fingerprint(op.basis):
+        if op.basis and op.basis != self.basis():
             return _empty_roots_reply(op)
         partitions = op.partitions[:PARTITIONS_MAX]
         for partition in partitions:

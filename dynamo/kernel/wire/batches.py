@@ -40,36 +40,27 @@ def encode_batch(batch: Sequence[PeerMessage], origin: MessageOrigin | None = No
 
 
 class BatchDecoder(Generic[M]):
-    """Decodes a batch against each group of message types in turn, until one matches.
+    """Decodes batches of the given message types. Raises `TypeError` if two have the same tag."""
 
-    Raises `TypeError` if two types in a group have the same tag.
-    """
-
-    def __init__(self, *groups: Sequence[type[M]]) -> None:
-        self._decoders: dict[bytes, list[Decoder[Any]]] = {FORMAT: [], ENVELOPE: []}
-        for message_types in filter(None, groups):
-            _require_unique_tags(message_types)
-            batch_type = GenericAlias(list, reduce(or_, message_types))
-            fields = [("origin", MessageOrigin), ("batch", batch_type)]
-            self._decoders[FORMAT].append(Decoder(batch_type))
-            self._decoders[ENVELOPE].append(Decoder(defstruct("Envelope", fields, array_like=True)))
+    def __init__(self, message_types: Sequence[type[M]]) -> None:
+        _require_unique_tags(message_types)
+        batch_type = GenericAlias(list, reduce(or_, message_types))
+        fields = [("origin", MessageOrigin), ("batch", batch_type)]
+        self._decoders: dict[bytes, Decoder[Any]] = {
+            FORMAT: Decoder(batch_type),
+            ENVELOPE: Decoder(defstruct("Envelope", fields, array_like=True)),
+        }
 
     def decode(self, data: bytes) -> tuple[MessageOrigin | None, list[M]]:
         """Return a body's sender and messages. Raises `PeerProtocolError` if it is not valid."""
         format_byte = data[:1]
-        first_error = ""
         if format_byte not in self._decoders:
             raise PeerProtocolError("peer", "sent a batch of unknown format")
-        for decoder in self._decoders[format_byte]:
-            try:
-                content = decoder.decode(memoryview(data)[1:])
-            except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-                first_error = first_error or str(error)
-            else:
-                return (
-                    (content.origin, content.batch) if format_byte == ENVELOPE else (None, content)
-                )
-        raise PeerProtocolError("peer", f"sent a batch that does not decode: {first_error}")
+        try:
+            content = self._decoders[format_byte].decode(memoryview(data)[1:])
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+            raise PeerProtocolError("peer", f"sent a batch that does not decode: {error}") from None
+        return (content.origin, content.batch) if format_byte == ENVELOPE else (None, content)
 
 
 def _require_unique_tags(message_types: Sequence[type[PeerMessage]]) -> None:

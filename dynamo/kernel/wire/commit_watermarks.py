@@ -47,10 +47,10 @@ class MessageOrigin(msgspec.Struct, frozen=True, array_like=True):
     """Version of the layout that the member uses."""
 
     standing: Standing | None = None
-    """None in releases before 0.7.0."""
+    """None in a watermark that was stored without it."""
 
     has_sole_tombstones: bool = True
-    """False if the member has no tombstone in a bucket with one replica. Unknown before 0.8.0."""
+    """False if the member has no tombstone in a bucket with one replica."""
 
 
 @attrs.define

@@ -15,13 +15,6 @@ from dynamo.kernel.ring.layout.paxos import AcceptorState, Ballot
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.message import VOTES, PeerReply, PeerRequest, RequestLane
 from dynamo.kernel.wire.peer_messages import BucketsReply
-from dynamo.kernel.wire.protocol import (
-    BUCKET_USAGE,
-    JUDGED_MEETINGS,
-    PURGE_JOURNALS,
-    RECONCILED_MERGES,
-    TOMBSTONE_CANDIDATES,
-)
 
 TOMBSTONES = RequestLane(1)
 
@@ -100,7 +93,7 @@ class TombstoneCheckReply(PeerReply, frozen=True, tag=30):
     """In reply to `TombstoneCheck`, the journal's form of the peer's records, by index."""
 
     stamp: int = 0
-    """In reply to `TombstoneCheck`, the peer's hybrid clock. 0 in releases without a journal."""
+    """In reply to `TombstoneCheck`, the peer's hybrid clock."""
 
 
 class TombstoneCheck(PeerRequest[TombstoneCheckReply], frozen=True, tag=30):
@@ -176,7 +169,6 @@ class TombstoneCandidates(PeerRequest[TombstoneCandidatesReply], frozen=True, ta
     """Ask for the tombstones that the peer has queued, to purge them in the sender's round."""
 
     lane = TOMBSTONES
-    since = TOMBSTONE_CANDIDATES
 
     sender: str
 
@@ -185,7 +177,6 @@ class ForeignBucketList(PeerRequest[BucketsReply], frozen=True, tag=250):
     """Like `BucketList`, from a member of another lineage that will reconcile the states."""
 
     lane = RequestLane(1)  # Its own, because the peer rejects batches with other requests.
-    since = RECONCILED_MERGES
 
     after: str = ""
 
@@ -199,7 +190,6 @@ class BucketUsageRead(PeerRequest[BucketUsageReply], frozen=True, tag=251):
     """Ask which buckets have records on the peer, or on any member of its cluster."""
 
     lane = RequestLane(4)  # Its own, as for `ForeignBucketList`.
-    since = BUCKET_USAGE
 
     lineage: int
     asks_members: bool = False
@@ -211,22 +201,20 @@ class StanceReply(PeerReply, frozen=True, tag=252):
     """See `Store.founded_s`."""
 
     grown_s: float | None = None
-    """Ignored. Release 0.10.0 sends it, so its position is taken."""
+    """Reserved position."""
 
     access: NodeAccess | None = None
-    """None before 0.12.0."""
 
 
 class StanceRead(PeerRequest[StanceReply], frozen=True, tag=252):
     """Ask a node of another store for its position toward the store with this lineage."""
 
     lane = RequestLane(1)
-    since = JUDGED_MEETINGS
 
     lineage: int
 
     applies_veto: bool = False
-    """False before 0.12.0. Such a node gets no answer on which it could merge against a veto."""
+    """Always send True. A peer may otherwise withhold its answer."""
 
 
 class JournalReply(PeerReply, frozen=True, tag=240):
@@ -240,11 +228,10 @@ class JournalRead(PeerRequest[JournalReply], frozen=True, tag=240):
     """Read a page of the peer's purge journal, or only its coverage if `start` is None."""
 
     lane = TOMBSTONES
-    since = PURGE_JOURNALS
 
     start: bytes | None = None
     takes_inherited: bool = False
-    """False for release 0.8.0, which would free what an inherited round may only set aside."""
+    """Always send True with a `start`. A peer may otherwise omit the inherited rounds."""
 
 
 MESSAGES = (

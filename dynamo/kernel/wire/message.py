@@ -1,7 +1,7 @@
 """Base classes of inter-node messages, and the per-peer queues (lanes) that carry requests.
 
-`tag` identifies a message type on the wire. Tags and field order must never change.
-docs/internals/protocol.md lists all messages.
+`tag` identifies a message type on the wire. Tags and field order must never change, and the
+tag of a deleted message is never used again. docs/internals/protocol.md lists all messages.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Generic, TypeVar, get_args
 import attrs
 import msgspec
 
-from dynamo.kernel.wire.protocol import FIRST_RELEASE
+from dynamo.kernel.wire.protocol import OLDEST
 
 
 @attrs.frozen(eq=False)
@@ -34,10 +34,6 @@ RELAYS = RequestLane(4)
 
 
 class PeerMessage(msgspec.Struct, frozen=True, array_like=True):
-    is_retired: ClassVar[bool] = False
-    """True if a later protocol version reused the tag. Such messages need their own lane, because a
-    batch cannot mix them with current ones."""
-
     def payload_bytes(self) -> int:
         """Return the approximate payload size, which is used to limit batch size."""
         return 0
@@ -62,8 +58,8 @@ class PeerRequest(PeerMessage, Generic[_Reply_co], frozen=True):
 
     lane: ClassVar[RequestLane]
 
-    since: ClassVar[int] = FIRST_RELEASE
-    """The version of the protocol that introduced the request. Older members are not sent it."""
+    since: ClassVar[int] = OLDEST
+    """The protocol version that a member needs for this request. Others are not sent it."""
 
     is_foreground: ClassVar[bool] = False
     """True if the request serves a client, so that its latency throttles background work."""

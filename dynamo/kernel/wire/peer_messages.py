@@ -15,22 +15,6 @@ from dynamo.kernel.model.dead_keys import DeadRule
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.size_limits import estimate_record_size
 from dynamo.kernel.wire.message import READS, RELAYS, WRITES, PeerReply, PeerRequest, RequestLane
-from dynamo.kernel.wire.protocol import (
-    BRIEF_READS,
-    BUCKET_CLAIMS,
-    BUCKET_FORWARDING,
-    BUCKET_RANGES,
-    BUCKET_SIZES,
-    DAMAGED_MERGES,
-    DEAD_RANGES,
-    KEPT_CHUNKS,
-    REPEATED_PULLS,
-    RESERVED_DOTS,
-    STAMP_READS,
-    VERIFIED_CHUNKS,
-    VERIFIED_RECORDS,
-    VERSION_LEASES,
-)
 
 SCANS = RequestLane(2)
 FILE_SCANS = RequestLane(2)
@@ -105,7 +89,6 @@ class ChunkListRead(PeerRequest[ChunkListReply], frozen=True, tag=110):
     """
 
     lane = READS
-    since = BRIEF_READS
     is_foreground = True
 
     bucket_id: bytes
@@ -160,7 +143,6 @@ class MergeDamaged(PeerRequest[MergeReply], frozen=True, tag=150):
     """Merge `record` into the peer's replica although the chunks in `lost` exist on no member."""
 
     lane = WRITES
-    since = DAMAGED_MERGES
     needs_same_ring = is_fenced = True
 
     bucket_id: bytes
@@ -181,7 +163,6 @@ class PullAgain(PeerRequest[PullAgainReply], frozen=True, tag=143):
     """Ask a future owner to repeat its transfer before it reports that it is ready for `layout`."""
 
     lane = READS
-    since = REPEATED_PULLS
 
     layout: int
 
@@ -214,7 +195,6 @@ class Reserve(PeerRequest[ReserveReply], frozen=True, tag=3):
     """
 
     lane = READS
-    since = RESERVED_DOTS
     is_foreground = needs_same_ring = True
 
     bucket_id: bytes
@@ -236,7 +216,7 @@ class StampReply(PeerReply, frozen=True, tag=17):
     """True if the peer has already seen an earlier attempt of this write."""
 
     others: tuple[tuple[int, bool], ...] = ()
-    """(timestamp, write already seen) for additional keys. Only older releases send these."""
+    """Reserved position."""
 
     is_current: bool = False
     """True if the peer awaits no missed writes, so that it counts towards a read quorum."""
@@ -249,7 +229,6 @@ class StampRead(PeerRequest[StampReply], frozen=True, tag=17):
     """Request a key's highest timestamp, which a new last-write-wins version must exceed."""
 
     lane = READS
-    since = STAMP_READS
     is_foreground = needs_same_ring = True
 
     bucket_id: bytes
@@ -258,7 +237,7 @@ class StampRead(PeerRequest[StampReply], frozen=True, tag=17):
     """The write id if the client may retry the write, otherwise empty."""
 
     others: tuple[tuple[bytes, bytes, bytes], ...] = ()
-    """Additional keys, sent only by older releases, which re-request any that go unanswered."""
+    """Reserved position."""
 
 
 class ScanReply(PeerReply, frozen=True, tag=4):
@@ -317,7 +296,7 @@ class Scan(PeerRequest[ScanReply], frozen=True, tag=4):
     page: int = 0
     """If nonzero, the page size of the listing that this scan serves. The peer then skips records
     that the listing probably does not need (`dynamo.kernel.replica.page_reader`), and `limit`
-    counts only listed files. Releases before 0.4.0 ignore this."""
+    counts only listed files."""
 
     delimiter: bytes = b""
     """The delimiter by which the listing groups keys into common prefixes."""
@@ -327,13 +306,13 @@ class Scan(PeerRequest[ScanReply], frozen=True, tag=4):
 
     unlisted_max: int = 0
     """If nonzero, end the reply after this many consecutive records that add nothing to the page,
-    because the coordinator will try `FindDeadRange`. Releases before 0.6.0 ignore this."""
+    because the coordinator will try `FindDeadRange`."""
 
     with_body: bool = False
     """With `full`, try to include the newest version's body even if it is stored apart."""
 
     as_rows: bool = False
-    """Allow a reply with `ScanReply.rows`. Releases before 0.8.0 ignore this."""
+    """Allow a reply with `ScanReply.rows`."""
 
     def select_lane(self) -> RequestLane:
         """A batch takes as long as its slowest request, so reads do not share one with listings."""
@@ -358,7 +337,6 @@ class FindDeadRange(PeerRequest[DeadRangeReply], frozen=True, tag=170):
     """
 
     lane = SCANS
-    since = DEAD_RANGES
     needs_same_ring = True
 
     bucket_id: bytes
@@ -420,7 +398,6 @@ class BucketDifference(PeerRequest[BucketDifferenceReply], frozen=True, tag=22):
     """Ask for the states that the sender lacks in a range of name hashes."""
 
     lane = READS
-    since = BUCKET_RANGES
 
     prefix: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{0,8}\Z")]
     digests: tuple[int, ...] | None
@@ -443,7 +420,6 @@ class BucketClaim(PeerRequest[BucketClaimReply], frozen=True, tag=8):
     """
 
     lane = READS
-    since = BUCKET_CLAIMS
 
     name: str
     generation: int
@@ -466,14 +442,12 @@ class BucketSizes(PeerRequest[BucketSizesReply], frozen=True, tag=19):
     """Request the file count and bytes that the peer owns in each bucket."""
 
     lane = READS
-    since = BUCKET_SIZES
 
 
 class BucketForward(PeerRequest[BucketsReply], frozen=True, tag=16):
     """Ask the peer to forward a bucket state to the member `to`, which the sender cannot reach."""
 
     lane = RELAYS
-    since = BUCKET_FORWARDING
 
     to: str
     bucket: Bucket
@@ -500,7 +474,6 @@ class ChunksVerify(PeerRequest[ChunksReply], frozen=True, tag=20):
     """Ask the peer to verify these chunks and report those that are missing or corrupt."""
 
     lane = VERIFICATIONS
-    since = VERIFIED_CHUNKS
 
     digests: tuple[bytes, ...]
 
@@ -521,7 +494,6 @@ class RecordsVerify(PeerRequest[RecordsVerifyReply], frozen=True, tag=21):
     """Ask the peer to read these (bucket id, key) pairs and their bodies from its device."""
 
     lane = READ_BACKS
-    since = VERIFIED_RECORDS
     needs_same_ring = True
 
     keys: tuple[tuple[bytes, bytes], ...]
@@ -544,7 +516,6 @@ class ChunksKeep(PeerRequest[ChunksReply], frozen=True, tag=18):
     """
 
     lane = CHUNK_LISTS
-    since = KEPT_CHUNKS
 
     reader: str
     digests: tuple[bytes, ...]
@@ -552,7 +523,7 @@ class ChunksKeep(PeerRequest[ChunksReply], frozen=True, tag=18):
     """Duration of the lease."""
 
     checks: int = 10
-    """Number of leading chunks to check for existence. Releases before 0.5.0 check all."""
+    """Number of leading chunks to check for existence."""
 
 
 class VersionKeep(PeerRequest[ChunksReply], frozen=True, tag=190):
@@ -563,7 +534,6 @@ class VersionKeep(PeerRequest[ChunksReply], frozen=True, tag=190):
     """
 
     lane = CHUNK_LISTS
-    since = VERSION_LEASES
 
     reader: str
     bucket_id: bytes

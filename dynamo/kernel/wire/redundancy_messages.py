@@ -3,7 +3,6 @@
 import msgspec
 
 from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
-from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from dynamo.kernel.wire.speed import SpeedReport
 
 INSPECTIONS = RequestLane(2)
@@ -88,7 +87,6 @@ class InspectFiles(PeerRequest[HoldingsReply], frozen=True, tag=140):
     """Ask which shards of these files the peer stores."""
 
     lane = INSPECTIONS
-    since = REDUNDANCY_REPORTS
 
     files: tuple[FileRef, ...] = ()
     checks_chunks: bool = True
@@ -153,7 +151,8 @@ class MemberReport(PeerReply, frozen=True, tag=141):
     """Partitions whose owners may lack files that this member has, by replication factor."""
 
     is_ready: bool | None = None
-    """False if the member is stopping, or a fault fails its readiness check. None up to 0.8.0."""
+    """False if the member is stopping, or a fault fails its readiness check. None if it has not
+    joined."""
 
     rejects_writes: bool = False
     """True if the member's disk is full or hung, or has failed its last check."""
@@ -176,7 +175,6 @@ class ReadRedundancy(PeerRequest[MemberReport], frozen=True, tag=141):
     """Request the peer's `MemberReport`."""
 
     lane = REPORTS
-    since = REDUNDANCY_REPORTS
 
     is_outdated: bool = False
     """True if the peer's inventory does not cover exactly the processes that are running now."""

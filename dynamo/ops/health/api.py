@@ -39,8 +39,8 @@ class _NodeHealthJson(msgspec.Struct):
 
     name: str
     state: Literal["ready", "not_ready", MissingReason]
-    """In the last four states, its health is unknown: it has not responded in time, the request has
-    failed, it runs an older release, or it has not been asked yet."""
+    """In the last three states, its health is unknown: it has not responded in time, the request
+    has failed, or it has not been asked yet."""
 
     reason: str = ""
     """Why it is not ready. That includes a full or read-only disk, even if `/readyz` passes."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
-from dynamo.kernel.wire.protocol import HEALTH_REPORTS
 from dynamo.ops.problems.rules.snapshot import TimedProblem
 
 
@@ -19,7 +18,6 @@ class HealthRead(PeerRequest[HealthReply], frozen=True, tag=172):
     """Ask a member for the problems of all processes of its host."""
 
     lane = RequestLane(4)
-    since = HEALTH_REPORTS
     reaches_outdated = True
 
 

@@ -13,7 +13,6 @@ from typing import Protocol
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.hosts import host_of
-from dynamo.kernel.wire.protocol import HEALTH_REPORTS
 from dynamo.ops.problems.rules.snapshot import ServiceLevel
 from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.runtime.single_flight import SingleFlight
@@ -26,7 +25,7 @@ STAY_S = 2.0
 
 _TOPIC = "readiness"
 _LEVEL = "level"
-"""The argument that asks for a `ServiceLevel`. Releases up to 0.11.0 ignore it."""
+"""The argument that asks for a `ServiceLevel`."""
 
 _LEVELS = {b"": ServiceLevel.WRITES, b"deletes": ServiceLevel.DELETES, b"reads": ServiceLevel.READS}
 """The levels by response. Any other response is a reason why the process is not ready."""
@@ -74,9 +73,7 @@ class ReadinessCheck:
         names = [
             hello.name
             for hello in view.peers.hello_responses()
-            if view.is_healthy(hello.name)
-            and view.protocol.version_of(hello.name) >= HEALTH_REPORTS
-            and (hello.s3 or not needs_s3)
+            if view.is_healthy(hello.name) and (hello.s3 or not needs_s3)
         ]
         responses = await check.processes.query_members(names, _TOPIC, _LEVEL, TIMEOUT_S)
         levels = {name: _LEVELS.get(body, ServiceLevel.NONE) for name, body in responses.items()}

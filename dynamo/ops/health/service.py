@@ -11,7 +11,6 @@ from dynamo.http.shared_result import SharedResult
 from dynamo.kernel.hosts import host_of, members_by_host
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.replica.fan_out import query_members
-from dynamo.kernel.wire.protocol import HEALTH_REPORTS
 from dynamo.ops.health.messages import HealthRead, HealthReply
 from dynamo.ops.health.readiness import ReadinessCheck
 from dynamo.ops.problems.api import HostProblemProvider
@@ -27,7 +26,7 @@ STALE_INTERVALS = 5
 PROBLEMS_MAX = 200
 """The number of problems in one report."""
 
-MissingReason = Literal["silent", "unreachable", "older", "pending"]
+MissingReason = Literal["silent", "unreachable", "pending"]
 Reports = Mapping[str, HealthReply | MissingReason]
 """Each host's report, or why it is missing."""
 
@@ -83,9 +82,7 @@ class HealthCollector:
         reports: dict[str, HealthReply | MissingReason] = {}
         names = []
         for host, name in self._choose_reporters().items():
-            if view.protocol.version_of(name) < HEALTH_REPORTS:
-                reports[host] = "older"
-            elif view.peers.health(name) is PeerHealth.UNREACHABLE:
+            if view.peers.health(name) is PeerHealth.UNREACHABLE:
                 reports[host] = "unreachable"
             else:
                 names.append(name)

@@ -56,7 +56,7 @@ class _RedundancyJson(msgspec.Struct):
     partitions: dict[State, int]
     reasons: list[str]
     settled: bool
-    """True if the cluster is healthy, apart from hints in transit and nodes of older releases."""
+    """True if the cluster is healthy, apart from hints in transit."""
 
     files_lost: bool
     """True if files are lost. Waiting does not repair them."""

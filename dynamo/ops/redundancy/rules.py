@@ -44,7 +44,6 @@ def list_unhealthy_reasons(survey: Survey) -> list[str]:
         *_describe_fragment_gaps(survey),
         *_describe_hints(survey),
         *_describe_unverified(survey),
-        *_describe_old_releases(survey),
     ]
 
 
@@ -79,7 +78,7 @@ def count_spare_nodes(survey: Survey, availability: ClusterAvailability) -> int:
 
 
 def is_settled(survey: Survey) -> bool:
-    """Return True if redundancy is healthy, ignoring hints in transit and older-release nodes."""
+    """Return True if redundancy is healthy, ignoring hints in transit."""
     checks = (_describe_gaps, _describe_fragment_gaps, _describe_unverified)
     return survey.grade.state == "healthy" or not (
         survey.down or any(reason for describe in checks for reason in describe(survey))
@@ -114,10 +113,6 @@ def find_problems(survey: Survey) -> Iterator[Problem]:
         yield Problem(
             "redundancy_unknown", "warn", CLUSTER, message, impact, (first_remedy, _RESUME)
         )
-    elif old_releases := " ".join(_describe_old_releases(survey)):
-        message = f"Redundancy is unknown. {old_releases}"
-        upgrade_remedy = Remedy("Finish the upgrade.")
-        yield Problem("redundancy_unknown", "note", CLUSTER, message, impact, (upgrade_remedy,))
 
 
 def _describe_members(prefix: str, members: Iterable[str]) -> Iterator[str]:
@@ -132,7 +127,6 @@ def _describe_down_members(survey: Survey) -> Iterator[str]:
 def _describe_gaps(survey: Survey, buckets_with_loss: Container[str] = ()) -> Iterator[str]:
     reports = survey.reports.items()
     incomplete_members = [name for name, report in reports if report.incomplete]
-    incomplete_members += [name for name, is_filled in survey.older.items() if not is_filled]
     hint_targets = {name for _, report in reports for name in report.hints}
     incomplete_members += [
         name for name, report in reports if report.behind and name not in hint_targets
@@ -178,10 +172,6 @@ def _describe_unverified(survey: Survey) -> Iterator[str]:
     yield from _describe_members(
         "The inventory of replicas and fragments has not finished on", pending_members
     )
-
-
-def _describe_old_releases(survey: Survey) -> Iterator[str]:
-    return _describe_members("A release that cannot report its redundancy runs on", survey.older)
 
 
 def _unreadable_problem(survey: Survey) -> Problem:

@@ -54,7 +54,7 @@ class _BucketJson(msgspec.Struct):
     public: Literal["read", "list"] | None
     max_bytes: int | None
     undeleted: bool | UnsetType = UNSET
-    """Present if the bucket was undeleted, which prevents a rollback to releases before 0.5.0."""
+    """Present if the bucket was undeleted."""
 
 
 class _ChangedBucketJson(_BucketJson):

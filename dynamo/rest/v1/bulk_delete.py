@@ -1,8 +1,8 @@
 """Delete a list of files under `/v1`.
 
-The method is DELETE for two reasons. Balancer files of earlier releases resend it, but no POST to a
-new path. And an idempotency key holds for one method, so a client that meets an older node can
-repeat the request as single deletes.
+The method is DELETE for two reasons. Load balancers resend it, but no POST to an unknown path. And
+an idempotency key holds for one method, so a client whose proxy rejects the body can repeat the
+request as single deletes.
 """
 
 from __future__ import annotations

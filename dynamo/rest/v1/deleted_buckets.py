@@ -79,11 +79,7 @@ class DeletedBucketsApi:
                     bytes=None if total is None else total.bytes,
                 )
             )
-        return json_response(
-            _DeletedBucketsJson(
-                deleted_buckets, buckets.grace_s if buckets.supports_undelete() else 0
-            )
-        )
+        return json_response(_DeletedBucketsJson(deleted_buckets, buckets.grace_s))
 
     @app.route("/v1/deleted-buckets/<bucket>/undelete", methods=["POST"])
     @describe(

@@ -1,7 +1,6 @@
 """The query parameters of links: download names, upload limits, and those that other sites add.
 
-A signature covers the whole query, so the holder of a presigned URL cannot change them. Releases
-that do not know a parameter reject it.
+A signature covers the whole query, so the holder of a presigned URL cannot change them.
 """
 
 from __future__ import annotations

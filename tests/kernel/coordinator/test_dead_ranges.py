@@ -21,7 +21,6 @@ from dynamo.kernel.model.record import EMPTY, Record
 from dynamo.kernel.replica import dead_range_search, scanning
 from dynamo.kernel.storage.records import dead_ranges, row_keys
 from dynamo.kernel.wire.peer_messages import FindDeadRange
-from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from tests.kernel.coordinator.test_folders import FILE, TOMBSTONE, most_scans, store
 from tests.kernel.coordinator.test_listing import page
 from tests.support.cluster import API_PORT, TestCluster
@@ -218,14 +217,6 @@ def count_timeouts(coordinators):
 @pytest.mark.long
 def test_a_retry_gets_further_also_through_another_node(small_batches):
     assert 1 < count_timeouts(["n1", "n2", "n3"]) <= count_timeouts(["n1"])
-
-
-def test_a_listing_with_an_older_member_reads_on_without_a_timeout(small_batches, monkeypatch):
-    cluster = populated("marker")
-    protocol = cluster.nodes["n1"].coordinator.replicas.view.protocol
-    monkeypatch.setattr(type(protocol), "version_of", lambda *_: REDUNDANCY_REPORTS)
-    assert listed(cluster, options={"timeout": TIMEOUT_S}) == ["t/z"]
-    assert not searches(cluster)
 
 
 def store_on_all(s3, keys, record):

@@ -13,8 +13,6 @@ from dynamo.errors import BucketExists, DynamoError, NoSuchBucket
 from dynamo.kernel.coordinator.buckets.deleted_buckets import NoSuchDeletedBucket
 from dynamo.kernel.model import retention
 from dynamo.kernel.model.bucket import Bucket, BucketProperties, BucketVote
-from dynamo.kernel.storage.state.store_format import RETENTION_BARRIER
-from dynamo.kernel.wire.protocol import RETAINED_BUCKETS, SPEAKS
 from tests.support.cluster import TestCluster
 
 FIRST_ID = Bucket("b", 1).bucket_id
@@ -177,28 +175,3 @@ def test_a_loop_of_deletions_is_bounded_and_spares_the_first_bucket() -> None:
         delete(cluster)
     retained = cluster.nodes["n3"].buckets.get("b").retained
     assert [each.generation for each in retained] == [1, *range(5, 12)]
-
-
-def test_older_releases_are_shut_out_until_the_purge() -> None:
-    cluster = deleted()
-
-    def barriers() -> tuple[bool, int]:
-        node = cluster.nodes["n3"]
-        return bool(
-            node.engine.view().get("meta", RETENTION_BARRIER)
-        ), node.identity.protocol.speaks[0]
-
-    assert barriers() == (True, RETAINED_BUCKETS)
-    undelete(cluster)
-    cluster.restart("n3")
-    assert barriers() == (True, RETAINED_BUCKETS)
-    delete(cluster, purge=True)
-    assert barriers() == (False, SPEAKS[0])
-
-
-def test_nothing_is_retained_beside_an_older_member() -> None:
-    cluster = TestCluster(3)
-    cluster.nodes["n1"].view.protocol.older["n3"] = RETAINED_BUCKETS - 1
-    delete(cluster)
-    with pytest.raises(NoSuchDeletedBucket):
-        undelete(cluster)

@@ -8,7 +8,6 @@ from random import Random
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from dynamo.kernel.coordinator import listing, node_scan, scans, skipping_scan
 from dynamo.kernel.model.formats.versions import NULL
@@ -27,15 +26,6 @@ KEYS = ("a", "a/", "a/1", "a/2", "a/b/1", "a/b/2", "a0", "b/1", "b/2", f"{LONG}/
 QUERIES = (("", "/"), ("a/", "/"), ("a", "/b"), ("", ""))
 
 
-def ignore_pages(cluster: TestCluster, name: str) -> None:
-    """Let a node answer scans as release 0.3.0 does, which drops the fields of listings."""
-    handlers = cluster.nodes[name].local.handlers
-    answer = handlers[Scan]
-    handlers[Scan] = lambda op: answer(
-        replace(op, page=0, delimiter=b"", all_versions=False, as_rows=False)
-    )
-
-
 class Story:
     """Random writes to a strict bucket, most of which some node misses, and their plain model."""
 
@@ -49,8 +39,6 @@ class Story:
         self.bucket, self.versioning = VersionedBucket(self.cluster, ""), ""
         self.model: dict[str, list[tuple[str, bool]]] = {key: [] for key in KEYS}
         """The versions of each file, the newest first: the id, and if it is a delete marker."""
-        if rng.random() < 0.3:
-            ignore_pages(self.cluster, rng.choice(self.members))
 
     def switch(self, versioning: str) -> None:
         self.versioning = versioning

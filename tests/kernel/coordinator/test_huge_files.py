@@ -22,7 +22,6 @@ from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.records import chunk_pins, record_store, version_pins
 from dynamo.kernel.storage.row_summaries import PAGE_CHUNKS
 from dynamo.kernel.wire.peer_messages import ChunksKeep, ChunksMissing, Merge, VersionKeep
-from dynamo.kernel.wire.protocol import VERSION_LEASES
 from tests.features.erasure_coding.cluster import CodedCluster
 from tests.support.cluster import TestCluster, body_of
 from tests.support.disk import sweep_chunks
@@ -180,15 +179,6 @@ def test_a_download_survives_the_deletion_of_an_erasure_coded_file() -> None:
     assert not cluster.placed()
     assert finish() == BODY
     assert not any(count_chunks(cluster))
-
-
-def test_beside_an_older_member_a_download_names_all_its_chunks() -> None:
-    cluster = store_file(make_cluster())
-    cluster.nodes["n1"].view.protocol.older["n3"] = VERSION_LEASES - 1
-    finish = begin_download(cluster)
-    cluster.delete("n2", "k")
-    assert finish() == BODY
-    assert not list_sent(cluster, VersionKeep)
 
 
 def test_a_large_chunk_is_buffered_in_pieces(monkeypatch) -> None:

@@ -18,7 +18,6 @@ from dynamo.kernel.coordinator.bodies.send_window import GROUP_CHUNKS, NEARBY_CH
 from dynamo.kernel.model.record import make_draft
 from dynamo.kernel.model.size_limits import CHUNKS_MAX
 from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
-from dynamo.kernel.wire.protocol import LARGE_CHUNKS
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.worker_threads import run_inline
 from tests.kernel.coordinator.test_send_window import CHUNK, make_cluster, upload
@@ -49,20 +48,17 @@ def test_the_client_and_the_console_assume_the_sizes_of_the_node() -> None:
 
 
 @pytest.mark.parametrize(
-    ("size", "is_declared", "is_upgraded", "chunk_size"),
+    ("size", "is_declared", "chunk_size"),
     [
-        (999, True, True, CHUNK),
-        (1000, True, True, 4 * CHUNK),
-        (1000, False, True, CHUNK),
-        (1000, True, False, CHUNK),
+        (999, True, CHUNK),
+        (1000, True, 4 * CHUNK),
+        (1000, False, CHUNK),
     ],
 )
-def test_the_chunk_size_follows_the_length(monkeypatch, size, is_declared, is_upgraded, chunk_size):
+def test_the_chunk_size_follows_the_length(size, is_declared, chunk_size):
     cluster = make_cluster(0.0)
     node = cluster.nodes["n1"]
     node.coordinator.bodies.large_body_bytes = 1000
-    if not is_upgraded:
-        monkeypatch.setattr(type(node.view.protocol), "all_support", lambda _, v: v < LARGE_CHUNKS)
     body = Body(body_of(size))
     body.length = size if is_declared else None
     cluster.put("n1", "k", upload={"body": body})

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from dynamo.errors import MissingChunks, PeerRefused, QuorumNotMet
+from dynamo.errors import MissingChunks, QuorumNotMet
 from dynamo.kernel.coordinator.bodies.chunk_lists import CACHED_DIGESTS_MAX, ChunkListCache
 from dynamo.kernel.coordinator.bodies.parts_cache import PARTS_MAX, PartsCache
 from dynamo.kernel.coordinator.bodies.uploads import StoredBody
@@ -119,20 +119,8 @@ def test_a_metadata_only_read_still_repairs_an_owner() -> None:
     cluster.until(lambda: len(stored) == 3 * PAGE_CHUNKS, "the read repair")
 
 
-def test_an_older_member_sends_the_whole_record_instead() -> None:
-    cluster = cluster_with_a_long_list()
-    at = cluster.ranking("k")[4]
-
-    def refuse(op: ChunkListRead) -> None:
-        raise PeerRefused("old", "runs an older release")
-
-    for node in cluster.nodes.values():
-        node.local.handlers[ChunkListRead] = refuse
-    assert read(cluster, at, look(cluster, at), 20_000, 20_010) == BODY[20_000:20_010]
-
-
 @pytest.mark.long
-def test_the_scrub_adds_the_summary_to_a_row_of_an_earlier_release() -> None:
+def test_the_scrub_adds_the_summary_to_a_row_that_has_none() -> None:
     cluster = cluster_with_a_long_list()
     at, found = cluster.ranking("k")[0], cluster.get("n1", "k")
     row = row_keys.row_key(found.bucket.bucket_id, b"k")

@@ -40,13 +40,6 @@ def bucket_id_of(cluster):
     return cluster.nodes["n1"].buckets.get("b").bucket_id
 
 
-def send_no_rows(cluster, name):
-    """Let a node answer scans as release 0.7.0 does."""
-    handlers = cluster.nodes[name].local.handlers
-    answer = handlers[Scan]
-    handlers[Scan] = lambda op: answer(replace(op, as_rows=False))
-
-
 class DivergedBucket:
     """Each write is on two owners or all three. `records` is the merge of all nodes' records."""
 
@@ -72,8 +65,6 @@ class DivergedBucket:
             data = cluster.nodes[name].engine.view().get("records", row)
             if data and name != self.hint_holder and self._is_unusual():
                 cluster.nodes[name].damage(key, at=rng.randrange(len(data)))
-        if rng.random() < 0.3:
-            send_no_rows(cluster, rng.choice(cluster.names))
 
     def _is_unusual(self):
         return self.rng.random() < self.disorder

@@ -12,7 +12,6 @@ from twisted.internet.task import Clock
 from dynamo.errors import PeerUnreachable, QuorumNotMet
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.coordinator.timestamp_reads import TimestampQuery
-from dynamo.kernel.model.dates import Dating, date_ms_of
 from dynamo.kernel.quorum.hedging import JITTER_S
 from dynamo.kernel.quorum.latency import PeerLatency
 from dynamo.kernel.wire.message import PeerReply
@@ -107,16 +106,3 @@ def test_substitute_dot_issuer_is_not_counted_twice() -> None:
     cluster.cut(first, known=False)
     assert cluster.put(entry, "k").coordinator == second
     assert asked == [second, third]
-
-
-def test_an_owner_answers_for_the_first_of_several_keys() -> None:
-    """Release 0.3.0 asks so, and then asks for each key without an answer alone."""
-    cluster = TestCluster(3, conflicts="latest")
-    cluster.put("n1", "first", b"x")
-    cluster.pass_time(1)
-    node = cluster.nodes["n2"]
-    bucket_id = node.buckets.get("b").bucket_id
-    question = StampRead(bucket_id, b"first", b"", ((bucket_id, b"second", b""),))
-    (version,) = node.owned("first").versions
-    reply = StampReply(version.stamp, is_current=True, dating=Dating(date_ms_of(version)))
-    assert cluster.wait(node.local.call(question)) == reply

@@ -17,7 +17,6 @@ from dynamo.kernel.replica.transfer import ChunkUnavailable
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.wire import peer_messages as wire
-from dynamo.kernel.wire.protocol import FIRST_RELEASE
 from dynamo.runtime.locks import Semaphore
 from dynamo.runtime.memory_budget import MemoryBudget
 from tests.support.disk import BUCKET_ID, Disk, draft
@@ -287,15 +286,13 @@ def test_the_conflict_rule_decides_whether_an_owner_covers_a_record(sender, owne
     assert owner.records[KEY] == (siblings.newest() if latest else siblings)
 
 
-def test_only_the_first_release_may_forget_that_a_tombstone_is_settled(sender, owner):
+def test_an_owner_must_confirm_that_a_tombstone_is_settled(sender, owner):
     tombstone = FILE.put(None, actor="n1", stamp=30, latest=True)
     owner.store(tombstone)
     owner.loses_writes = True
     merge = wire.Merge(*KEY, tombstone.as_settled(), True)
     with pytest.raises(NotReady):
         sender.read_back(merge)
-    sender.view.protocol.older["n2"] = FIRST_RELEASE
-    assert sender.read_back(merge) == sender.copy_of(merge.record)
 
 
 def test_a_damaged_file_is_sent_with_its_other_chunks_unless_it_has_changed(sender, owner):

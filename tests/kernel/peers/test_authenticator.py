@@ -35,7 +35,7 @@ def make_member(certificate: Any, *secrets: str) -> PeerAuthenticator:
     return PeerAuthenticator(certificate, ClusterConfig(secret=secrets, tls=FILES))
 
 
-class OlderClient(PeerAuthenticator):
+class ClientWithoutAlpn(PeerAuthenticator):
     """A member that does not offer proofs."""
 
     def dial(self, expected_name: str, protocol: Any) -> TlsTransport:
@@ -107,16 +107,14 @@ def test_both_ends_learn_the_reason_and_forget_the_connection(certificate):
 
 
 @pytest.mark.parametrize(("secret", "expected"), [(OLD, EVERYTHING), (NEW, NOTHING)])
-def test_an_older_release_connects_unless_proofs_are_required(
+def test_a_peer_without_alpn_connects_unless_proofs_are_required(
     certificate, tmp_path, secret, expected
 ):
     member = make_member(certificate, secret)
-    older_member = OlderClient(operated(tmp_path, "n2", name="n2"), ClusterConfig())
-    older_member.certificate.getContext().set_alpn_select_callback(
-        lambda *_: SSL.NO_OVERLAPPING_PROTOCOLS
-    )
-    assert Link(older_member, member).deliver() == expected
-    assert Link(member, older_member).deliver() == expected
+    peer = ClientWithoutAlpn(operated(tmp_path, "n2", name="n2"), ClusterConfig())
+    peer.certificate.getContext().set_alpn_select_callback(lambda *_: SSL.NO_OVERLAPPING_PROTOCOLS)
+    assert Link(peer, member).deliver() == expected
+    assert Link(member, peer).deliver() == expected
 
 
 @pytest.mark.parametrize("is_established", [True, False])

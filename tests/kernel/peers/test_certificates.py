@@ -439,7 +439,7 @@ def test_a_member_does_not_start_with_a_certificate_that_others_reject(
 
 
 def test_the_secret_alone_is_not_enough_if_the_operator_signs_certificates() -> None:
-    """Without them, a member of an earlier release may talk without TLS. It signs its requests."""
+    """Without them, a member that does not advertise TLS may sign its requests instead."""
     old = MemberRecord("n2", 1, "192.0.2.2:7001", 1)
     assert not old.speaks_tls
     files = {"ca": "ca.pem", "cert": "cert.pem", "key": "key.pem"}

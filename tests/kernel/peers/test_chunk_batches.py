@@ -21,7 +21,6 @@ from dynamo.kernel.wire.chunk_batches import (
     ListedChunk,
     encode_batch_header,
 )
-from dynamo.kernel.wire.protocol import CHUNK_BATCHES
 from dynamo.kernel.wire.request_signing import Signer
 from dynamo.runtime.memory_budget import MemoryBudget
 from tests.support.http import Client, Clock, logged_errors
@@ -126,11 +125,12 @@ def test_the_error_of_a_lost_request_does_not_keep_its_chunk() -> None:
     assert left == alone
 
 
-def test_an_older_member_gets_each_chunk_by_itself() -> None:
+def test_no_chunk_is_sent_to_a_refused_member(monkeypatch) -> None:
     peer, me = Peer(), Loner()
-    me.protocol.version_of = lambda name: CHUNK_BATCHES - 1  # type: ignore[method-assign]
-    assert peer.send((b"a", 1), (b"full", 1), me=me) == [None, StorageFull]
-    assert peer.paths[0] == "/peer/chunks/61?upload=7561"
+    monkeypatch.setattr(me.protocol, "is_refused", lambda name: True)
+    for secrets in ((), ("secret",)):
+        assert peer.send((b"a", 1), (b"b", 1), secrets=secrets, me=me) == [PeerUnreachable] * 2
+    assert peer.paths == []
 
 
 def test_with_a_secret_and_without_tls_each_chunk_is_signed() -> None:

@@ -14,7 +14,6 @@ from dynamo.kernel.rebalance import drain
 from dynamo.kernel.replica import record_verification
 from dynamo.kernel.storage.records.record_rows import delete_record
 from dynamo.kernel.wire.peer_messages import ChunksVerify, Merge, MergeReply, Read, RecordsVerify
-from dynamo.kernel.wire.protocol import FIRST_RELEASE
 from tests.kernel.rebalance.test_last_copies import retry
 from tests.kernel.repair.test_anti_entropy import write
 from tests.kernel.replica.test_chunk_verification import refuse_requests, spoil
@@ -105,25 +104,7 @@ def test_an_owner_with_an_older_version_is_sent_the_newer_one() -> None:
     assert not cluster.nodes["n1"].owned("k").siblings()
 
 
-def test_an_owner_of_the_first_release_confirms_a_settled_tombstone(monkeypatch) -> None:
-    """It drops the flag, so it can never return the very same record."""
-    refuse_requests(monkeypatch, RecordsVerify)
-    cluster = cluster_of(2, 2, n=2, conflicts="latest")
-    cluster.put("n1", "k")
-    cluster.delete("n1", "k")
-    leave(cluster)
-    leaver = cluster.nodes["n2"]
-    bucket_id = leaver.buckets.get("b").bucket_id
-    cluster.wait(leaver.records.merge(bucket_id, b"k", leaver.owned("k").as_settled(), latest=True))
-    assert leaver.owned("k").versions[0].is_settled
-    handlers = cluster.nodes["n1"].local.handlers
-    handlers[Merge] = lambda op: MergeReply(op.record.context)
-    monkeypatch.setattr(type(leaver.view.protocol), "version_of", lambda *_: FIRST_RELEASE)
-    assert transfer(cluster, "n2") == ["n2"]
-    assert cluster.nodes["n1"].owned("k").is_tombstone()
-
-
-def test_an_older_owner_is_asked_record_by_record(monkeypatch) -> None:
+def test_an_owner_that_fails_a_bulk_verification_is_asked_record_by_record(monkeypatch) -> None:
     refuse_requests(monkeypatch, RecordsVerify)
     cluster = cluster_of(2, 2, n=2)
     fill(cluster, 100)

@@ -26,7 +26,6 @@ from dynamo.kernel.model.purge_evidence import (
 )
 from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.rebalance.journal_inheritance import JournalInheritance
-from dynamo.kernel.replica.tombstone_responder import TombstonePurgeResponder
 from dynamo.kernel.storage.records import (
     proposal_rows,
     purge,
@@ -398,13 +397,3 @@ def test_the_history_has_the_stored_facts(node):
     history = node.view.readiness.history
     assert history.may_have_undone(make_round(PURGED))
     assert history.is_recovering
-
-
-def test_release_0_8_gets_a_gap_in_place_of_inherited_rounds(node):
-    rounds = [replace(make_round(1, KEY), is_inherited=True), make_round(2, KEY)]
-    for journal_round in rounds:
-        node.view.run(purge.store_round(node.disk.records, journal_round))
-    read = TombstonePurgeResponder(node.disk.records, *[None] * 5).handlers()[JournalRead]
-    assert now(read(JournalRead(b"", takes_inherited=True))).rounds == rounds
-    reply = now(read(JournalRead(b"")))
-    assert (reply.coverage, reply.rounds) == (JournalCoverage(1, 2, PURGE_STAMP), rounds[1:])

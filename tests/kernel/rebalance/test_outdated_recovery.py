@@ -32,11 +32,11 @@ def small_pages(monkeypatch):
     monkeypatch.setattr(purge_journal, "PAGE_BYTES", 1)
 
 
-@pytest.fixture(params=["journal", "expired", "older peers"])
+@pytest.fixture(params=["journal", "expired", "no journal"])
 def evidence(request, monkeypatch):
     if request.param == "expired":
         monkeypatch.setattr(purge_journal, "JOURNAL_BYTES_MAX", 0)
-    elif request.param == "older peers":
+    elif request.param == "no journal":
         monkeypatch.setattr(purge_rounds, "_make_journal_round", lambda *_: None)
         monkeypatch.setattr(JournalRead, "since", 99)
     return request.param

@@ -13,7 +13,6 @@ from tests.support.surveys import survey_of
     [
         ({}, True),
         ({"down": "b"}, False),
-        ({"older": {"b": True}}, False),
         ({"reported": {"b": {"unverified": "is starting"}}}, False),
         ({"reported": {"b": {"incomplete": LAST}}}, False),
         ({"reported": {"b": {"behind": LAST}}}, False),

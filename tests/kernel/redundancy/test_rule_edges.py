@@ -115,16 +115,15 @@ def test_the_partitions_of_an_empty_ring_are_unknown():
     assert survey_of(ring_of("")).partitions == [("unknown", -1)] * 8
 
 
-@pytest.mark.parametrize("fault", ["silent", "older", "ring"])
+@pytest.mark.parametrize("fault", ["silent", "ring"])
 def test_a_doubtful_member_affects_only_its_own_partitions(fault):
     ring = ring_of("abcde")
     absent = attrs.evolve(survey_of(ring, "a"), down=frozenset())
-    survey, state = {
-        "silent": (attrs.evolve(absent, silent=frozenset("a")), "unknown"),
-        "older": (attrs.evolve(absent, older={"a": False}), "degraded"),
-        "ring": (survey_of(ring, reported={"a": {"ring": "another"}}), "unknown"),
+    survey = {
+        "silent": attrs.evolve(absent, silent=frozenset("a")),
+        "ring": survey_of(ring, reported={"a": {"ring": "another"}}),
     }[fault]
-    expected = [state if "a" in ring.owners(at, 3) else "healthy" for at in range(8)]
+    expected = ["unknown" if "a" in ring.owners(at, 3) else "healthy" for at in range(8)]
     assert [grade.state for grade in survey.partitions] == expected
     assert all(survey.unverified.values())
 

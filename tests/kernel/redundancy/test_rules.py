@@ -84,13 +84,11 @@ def test_a_bucket_with_one_replica_is_unavailable_without_its_owner():
     assert "buckets with n=1" in survey.describe_loss(["n1"])
 
 
-def test_hints_and_older_releases_are_not_healthy_but_block_no_upgrade():
+def test_hints_are_not_healthy_but_block_no_upgrade():
     hinted = survey_of(RING, reported={"n1": {"hints": {"n2": ()}}})
-    mixed = attrs.evolve(survey_of(RING, ["n2"], **CODED), down=frozenset(), older={"n2": True})
-    assert [each.grade.state for each in (hinted, mixed)] == ["degraded", "unknown"]
-    for each in (hinted, mixed):
-        assert is_settled(each)
-        assert [problem.severity for problem in find_problems(each)] == ["note"]
+    assert hinted.grade.state == "degraded"
+    assert is_settled(hinted)
+    assert [problem.severity for problem in find_problems(hinted)] == ["note"]
 
 
 def test_the_guard_counts_only_verified_fragments():

@@ -48,9 +48,9 @@ class CountingPeer:
         return succeed(reply)
 
 
-def exchange(table: BucketTable, peer: CountingPeer, *, has_ranges: bool = True) -> None:
+def exchange(table: BucketTable, peer: CountingPeer) -> None:
     clock = Clock()
-    sync = BucketSync(table, peer, clock, has_ranges)
+    sync = BucketSync(table, peer, clock)
     now(Deferred.fromCoroutine(sync.pull()))
     pushed = Deferred.fromCoroutine(sync.push())
     clock.advance(0)
@@ -84,13 +84,12 @@ def test_an_empty_member_costs_an_old_one_a_single_request() -> None:
     assert peer.requests == 1
 
 
-@pytest.mark.parametrize("without_index", ["older release", "peer", "asker"])
+@pytest.mark.parametrize("without_index", ["peer", "asker"])
 def test_without_an_index_all_pages_are_compared_in_both_directions(without_index) -> None:
     table = aged_table([*HISTORY[:700], KEY])
     peer = CountingPeer(aged_table([*HISTORY[100:800], KEY.delete(2)]))
-    if without_index != "older release":
-        (peer.table if without_index == "peer" else table).drop_index(Corrupt("A row is damaged."))
-    exchange(table, peer, has_ranges=without_index != "older release")
+    (peer.table if without_index == "peer" else table).drop_index(Corrupt("A row is damaged."))
+    exchange(table, peer)
     assert table.digest() == peer.table.digest()
     assert table.get(KEY.name).deleted
 

@@ -46,22 +46,15 @@ def hand_off(cluster: TestCluster) -> None:
 
 
 def refuse_requests(monkeypatch, kind: type) -> None:
-    """Let the peers run a release that lacks this kind of request."""
+    """Let the peers refuse this kind of request."""
     call = FarPeer.call
 
-    def call_an_older_peer(peer, op):
+    def call_or_refuse(peer, op):
         if type(op) is kind:
-            return fail(PeerRefused(peer.name, "runs an older release"))
+            return fail(PeerRefused(peer.name, "returned HTTP 413"))
         return call(peer, op)
 
-    monkeypatch.setattr(FarPeer, "call", call_an_older_peer)
-
-
-@pytest.fixture(params=["same release", "older release"])
-def release(request, monkeypatch) -> None:
-    """Let the peers run this release, or one that cannot be asked to verify chunks."""
-    if request.param == "older release":
-        refuse_requests(monkeypatch, ChunksVerify)
+    monkeypatch.setattr(FarPeer, "call", call_or_refuse)
 
 
 def held_for_an_owner(body: bytes, *, has_record: bool) -> tuple[TestCluster, str, str]:
@@ -81,7 +74,7 @@ def held_for_an_owner(body: bytes, *, has_record: bool) -> tuple[TestCluster, st
 
 
 @pytest.mark.parametrize("has_record", [False, True])
-def test_a_handoff_replaces_the_corrupt_chunks_of_its_target(has_record, release) -> None:
+def test_a_handoff_replaces_the_corrupt_chunks_of_its_target(has_record) -> None:
     cluster, owner, fallback = held_for_an_owner(BODY, has_record=has_record)
     spoil(cluster, owner)
     hand_off(cluster)
@@ -89,7 +82,7 @@ def test_a_handoff_replaces_the_corrupt_chunks_of_its_target(has_record, release
     assert cluster.stream(owner, "k") == BODY
 
 
-def test_a_fallback_keeps_its_chunks_while_the_owner_cannot_read_new_copies(release):
+def test_a_fallback_keeps_its_chunks_while_the_owner_cannot_read_new_copies():
     cluster, owner, fallback = held_for_an_owner(BODY, has_record=True)
     held = dict(cluster.nodes[fallback].chunks.stored)
     with patch.object(cluster.nodes[owner].chunks, "_read", side_effect=Corrupt("Misread.")):
@@ -152,7 +145,7 @@ def with_a_spare_copy() -> tuple[TestCluster, str, str]:
     return cluster, owner, other
 
 
-def test_a_node_that_drops_a_file_replaces_the_corrupt_chunks_of_its_owner(release) -> None:
+def test_a_node_that_drops_a_file_replaces_the_corrupt_chunks_of_its_owner() -> None:
     cluster, owner, other = with_a_spare_copy()
     spoil(cluster, owner)
     assert clear(cluster, other) == 1

@@ -14,14 +14,13 @@ from operator import itemgetter
 from twisted.internet.defer import Deferred
 
 from dynamo.bounds import BoundedMap
-from dynamo.errors import MissingChunks, PeerRefused, QuorumNotMet
+from dynamo.errors import MissingChunks, QuorumNotMet
 from dynamo.kernel.coordinator.replication import ReplicationContext
-from dynamo.kernel.interfaces import Replica
-from dynamo.kernel.model.chunk_spans import ChunkList, chunks_in
+from dynamo.kernel.model.chunk_spans import ChunkList
 from dynamo.kernel.model.record import RecordId, Version
 from dynamo.kernel.quorum.scatter_gather import HedgedRequest
 from dynamo.kernel.storage.row_summaries import PAGE_CHUNKS
-from dynamo.kernel.wire.peer_messages import ChunkListRead, Read
+from dynamo.kernel.wire.peer_messages import ChunkListRead, ChunkListReply
 
 CACHED_DIGESTS_MAX = 64 * 1024
 """Names of chunks that are remembered. They take about 8 MB."""
@@ -69,21 +68,13 @@ async def fetch_chunk_list(
     Raises `MissingChunks` if it was replaced since it was read, and `QuorumNotMet`.
     """
 
-    def send(name: str) -> Deferred[ChunkList]:
-        return Deferred.fromCoroutine(_read_chunk_list(replication.view.replica(name), op))
+    def send(name: str) -> Deferred[ChunkListReply]:
+        return replication.view.replica(name).call(op)
 
     request = HedgedRequest(send, names, 1, replication.read_timer)
     await request.start(timeout)
-    for chunks in request.responses.values():
-        return chunks
+    for reply in request.responses.values():
+        return reply.chunks
     if any(isinstance(error, MissingChunks) for error in request.errors.values()):
         raise MissingChunks(())
     raise QuorumNotMet("read", 0, 1, request.describe_failures())
-
-
-async def _read_chunk_list(replica: Replica, op: ChunkListRead) -> ChunkList:
-    try:
-        return (await replica.call(op)).chunks
-    except PeerRefused:  # An older release sends only whole records.
-        reply = await replica.call(Read(op.bucket_id, op.key, True))
-        return chunks_in(reply.record, op.version)

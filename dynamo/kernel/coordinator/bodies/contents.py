@@ -54,7 +54,6 @@ from dynamo.kernel.model.record import RecordId, Version
 from dynamo.kernel.model.size_limits import CHUNKS_MAX
 from dynamo.kernel.storage.row_summaries import PAGE_CHUNKS
 from dynamo.kernel.wire.peer_messages import ChunkListRead, VersionKeep
-from dynamo.kernel.wire.protocol import VERSION_LEASES
 from dynamo.runtime.locks import Lock
 
 
@@ -288,12 +287,11 @@ class FileContentService:
     ) -> VersionLease | None:
         """Lease the bytes from `start` up to `stop` without listing their chunks.
 
-        Return None if the caller must pin the chunks itself: if they are few, a member runs an
-        earlier release, or no replica has the version any more.
+        Return None if the caller must pin the chunks itself: if they are few, or no replica has
+        the version any more.
         """
-        view = self.replicas.view
         is_long = version.chunk_size and stop - start > LISTED_CHUNKS_MAX * version.chunk_size
-        if not (is_long and view.protocol.all_support(VERSION_LEASES)):
+        if not is_long:
             return None
         first_span = await self._find_span(read_result, version, start)
         stop_index = CHUNKS_MAX

@@ -52,7 +52,6 @@ from dynamo.kernel.model.size_limits import CHUNKS_MAX, TooManyChunks
 from dynamo.kernel.quorum.counting import JointQuorum
 from dynamo.kernel.quorum.hedging import HedgeTimer
 from dynamo.kernel.wire import peer_messages
-from dynamo.kernel.wire.protocol import LARGE_CHUNKS
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.worker_threads import LARGE_BYTES, Executor, run_inline
 
@@ -214,9 +213,7 @@ class BodyReplicator:
         """Return the chunk size for a body. `is_large` overrides the choice by its length."""
         if is_large is None:
             is_large = length is not None and length >= self.large_body_bytes
-        if is_large and self.view.protocol.all_support(LARGE_CHUNKS):
-            return self.chunk_bytes_max
-        return self.chunk_bytes
+        return self.chunk_bytes_max if is_large else self.chunk_bytes
 
     async def receive(
         self, upload: Upload, targets: Callable[[], ChunkTargets], write_id: bytes

@@ -4,7 +4,7 @@
 - For safety it also announces its timestamp to a majority as a Paxos-style ballot. The update
   counts only if a majority stores it before seeing a higher ballot; otherwise it is retried.
 
-Members only grant leases and merge states, so older releases can take part.
+Members only grant leases and merge states.
 """
 
 from __future__ import annotations
@@ -72,9 +72,7 @@ class BucketBallotRunner:
         async def next_state(state: Bucket, stamp: int) -> Bucket:
             if not state.exists or state.generation != original.generation:
                 raise NoSuchBucket(original.name)
-            candidate = await self.register.adapt_to_older_members(
-                state, await derive(state, stamp)
-            )
+            candidate = await derive(state, stamp)
             # Rewrite the parts that an earlier attempt sent, which a higher ballot may still undo.
             return candidate.restamp(sent_parts, stamp)
 
@@ -88,10 +86,7 @@ class BucketBallotRunner:
                 return new_state
             claim = BucketClaim(CHANGE_PREFIX + bucket.name, bucket.revision, request_id)
             if await self.claim(bucket.name, claim) is not None:
-                ballot = await self.register.adapt_to_older_members(
-                    bucket, bucket.with_ballot(stamp)
-                )
-                base_state = await self.register.replicate(ballot, deadline)
+                base_state = await self.register.replicate(bucket.with_ballot(stamp), deadline)
                 if base_state.last_ballot <= stamp:
                     new_state = await next_state(base_state, stamp)
                     merged_state = await self.register.publish(new_state, deadline)

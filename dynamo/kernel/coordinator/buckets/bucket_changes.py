@@ -31,7 +31,6 @@ from dynamo.kernel.coordinator.buckets.bucket_consensus import BucketConsensus
 from dynamo.kernel.coordinator.buckets.bucket_register import RETRY_S, BucketRegister
 from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.coordinator.migration_guard import require_writer
-from dynamo.kernel.coordinator.older_members import FirstReleaseCompat
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.coordinator.requests import Attempt, never_disconnects, reject_replaced_retry
 from dynamo.kernel.events import Notify, bucket_deleted, bucket_made, bucket_purged
@@ -59,7 +58,6 @@ from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.peer_messages import BucketClaim, BucketClaimReply, BucketForward
-from dynamo.kernel.wire.protocol import CONFIRMED_DELETIONS, RETAINED_BUCKETS
 from dynamo.log import make_logger
 
 log = make_logger()
@@ -77,7 +75,6 @@ class BucketCoordinator:
     limits: BucketLimits
     rng: Random
     notify: Notify
-    older_members: FirstReleaseCompat | None = None
     grace_s: float = 0.0
     """Seconds for which a deleted bucket is retained."""
     consensus: BucketConsensus = attrs.field(init=False)
@@ -85,13 +82,7 @@ class BucketCoordinator:
     ballots: BucketBallotRunner = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.register = BucketRegister(
-            self.view,
-            self.table,
-            self.clock,
-            self.stamps,
-            self.older_members,
-        )
+        self.register = BucketRegister(self.view, self.table, self.clock, self.stamps)
         self.consensus = BucketConsensus(self.register, self.rng)
         self.ballots = BucketBallotRunner(
             self.view, self.register, self.clock, self.stamps, self.rng
@@ -254,8 +245,7 @@ class BucketCoordinator:
             texts = edit(state.properties)
             properties = state.properties.with_documents(stamp, texts)
             check_configuration_size(properties)
-            # Only the documents get the new stamp. So a node of an earlier release, which has no
-            # ballot, can change other properties at the same time.
+            # Only the documents get the new stamp, because the other properties have not changed.
             new_state = record_attempt(state.change(state.stamp, properties), attempt, stamp)
             if CLOSING not in texts:  # Deleting a bucket must work even at the limit.
                 self.check_limits(state, new_state)
@@ -334,18 +324,12 @@ class BucketCoordinator:
         view = self.view
         names = (*view.layout.names(), *view.layout.list_fully_evicted())
         is_undoable = deleted_state.retained or deleted_state.name.startswith(PERMISSION_PREFIX)
-        is_needed = is_undoable and not all(map(view.is_healthy, names))
-        if is_needed and not view.protocol.has_member_before(CONFIRMED_DELETIONS):
+        if is_undoable and not all(map(view.is_healthy, names)):
             with suppress(QuorumNotMet):  # The deletion has taken effect.
                 await self.register.replicate(deleted_state.as_confirmed(), deadline)
 
-    def supports_undelete(self) -> bool:
-        """Return True unless a member is known to run a release that frees deleted buckets."""
-        protocol = self.view.protocol
-        return bool(self.table.retaining_names) or not protocol.has_member_before(RETAINED_BUCKETS)
-
     def _make_deletion(self, bucket: Bucket, stamp: int, grace_s: float) -> Bucket:
-        if bucket.is_system_entry or not self.supports_undelete():
+        if bucket.is_system_entry:
             return bucket.delete(stamp)
         # Even without a grace period, only consensus may free the data. A concurrent deletion may
         # have retained the bucket, and an undelete may follow that one.

@@ -45,9 +45,7 @@ class BucketConsensus:
             if bucket.vote.promised == ballot:
                 earlier_proposal = bucket.vote.proposal
                 if earlier_proposal is not None and revives_purged_data(bucket, earlier_proposal):
-                    earlier_proposal = (
-                        None  # An older release has deleted the bucket without retention.
-                    )
+                    earlier_proposal = None  # The bucket has since been deleted without retention.
                 proposal = earlier_proposal or replace(derive(bucket), vote=BucketVote())
                 vote = BucketVote(ballot, ballot, proposal)
                 bucket = await register.replicate(bucket.with_vote(vote), deadline)

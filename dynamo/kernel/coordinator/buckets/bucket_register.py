@@ -19,7 +19,6 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from dynamo.errors import DynamoError, PeerUnreachable, QuorumNotMet, StorageFault
-from dynamo.kernel.coordinator.older_members import FirstReleaseCompat
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.bucket import INTENT, Bucket, describe_name
@@ -35,7 +34,6 @@ from dynamo.kernel.wire.peer_messages import (
     BucketRead,
     BucketsReply,
 )
-from dynamo.kernel.wire.protocol import BUCKET_RANGES
 from dynamo.runtime.single_flight import SingleFlight
 from dynamo.runtime.steps import yield_to_reactor
 
@@ -64,17 +62,8 @@ class BucketRegister:
     clock: IReactorTime
     stamps: StampClock
     """The hybrid clock. Replies advance it, so a recreated bucket is newer than its old files."""
-    older_members: FirstReleaseCompat | None = None
     _revalidations: SingleFlight[tuple[str, int], Bucket] = attrs.field(factory=SingleFlight)
     _revalidations_sent: int = 0
-
-    async def adapt_to_older_members(self, old_state: Bucket, new_state: Bucket) -> Bucket:
-        """Adapt `new_state` to what members of older releases can store."""
-        return (
-            new_state
-            if self.older_members is None
-            else await self.older_members.fit_bucket(old_state, new_state)
-        )
 
     async def read_latest(self, name: str, deadline: float, *, queries_all: bool = False) -> Bucket:
         """Read a bucket's metadata from a majority, writing it back if replicas differ.
@@ -139,8 +128,7 @@ class BucketRegister:
         quorums = self._quorums()
         local_name = self.view.name
         for node in self._live_voters(""):
-            has_ranges = self.view.protocol.version_of(node) >= BUCKET_RANGES
-            sync = BucketSync(self.table, self.view.replica(node), self.clock, has_ranges)
+            sync = BucketSync(self.table, self.view.replica(node), self.clock)
             requests.track(node, Deferred.fromCoroutine(sync.pull()))
         await requests.wait(
             max(deadline - self._now(), 0.0),
@@ -169,7 +157,6 @@ class BucketRegister:
         On return it is durable on a majority, and every other live member has it or knows that it
         is stale. Raises `QuorumNotMet` at the `deadline`.
         """
-        bucket = await self.adapt_to_older_members(self.table.get(bucket.name), bucket)
         self._check_deadline(bucket, deadline)
         requests = _BucketRequests(self.clock)
         failure = await self._write_majority(bucket, requests, deadline)

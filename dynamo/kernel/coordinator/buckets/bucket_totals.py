@@ -136,7 +136,7 @@ class BucketTotalsCollector:
         """Return the fraction of a bucket's object versions that are current, and whether it is
         exact.
 
-        Members of release 0.3 do not count this, so their part is extrapolated.
+        The part of a member that reports no count for the bucket is extrapolated.
         """
         versions = hidden_versions = 0
         is_exact = True

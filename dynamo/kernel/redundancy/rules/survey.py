@@ -84,9 +84,6 @@ class Survey:
     silent: frozenset[str] = frozenset()
     """Members that appear to be up but did not respond."""
 
-    older: Mapping[str, bool] = {}
-    """Running members too old to send reports, mapped to False while recovering a disk."""
-
     availability: ClusterAvailability = attrs.field(factory=ClusterAvailability)
 
     @cached_property
@@ -207,7 +204,7 @@ class Survey:
     def proves_handover(self, name: str) -> bool:
         """Return True if every owner is known to have each record that this member has."""
         has_gaps = self._incomplete_replicas or self._stale_replicas or self._uncompared_replicas
-        is_complete = name in self.reports and not (self.down or self.older or self.unverified)
+        is_complete = name in self.reports and not (self.down or self.unverified)
         return is_complete and not has_gaps and not self.reports[name].hints
 
     def describe_loss(self, members: Iterable[str], *, is_strict: bool = False) -> str:
@@ -252,7 +249,7 @@ class Survey:
         reports = self.reports.values()
         has_gaps = any(r.is_failing or r.incomplete or r.hints or r.findings for r in reports)
         has_gaps = has_gaps or bool(self._stale_replicas or self._uncompared_replicas)
-        return not (has_gaps or self.down or self.older or self.unverified or self.outdated)
+        return not (has_gaps or self.down or self.unverified or self.outdated)
 
     @cached_property
     def _verified_members(self) -> set[str]:
@@ -302,11 +299,7 @@ class Survey:
         }
 
     def _recovering_owners(self, owners: Iterable[str], copies: int, partition: int) -> set[str]:
-        return {
-            n
-            for n in owners
-            if (n, copies, partition) in self._incomplete_replicas or not self.older.get(n, True)
-        }
+        return {n for n in owners if (n, copies, partition) in self._incomplete_replicas}
 
     def _may_lag(self, remaining_owners: Iterable[str], missing_owners: set[str]) -> bool:
         """Return True if every remaining owner may lack a write that a missing owner has."""
@@ -377,7 +370,7 @@ class Survey:
     def _grade_findings(
         self, removed_members: frozenset[str]
     ) -> Iterator[tuple[PlacementFinding, RedundancyGrade]]:
-        live_members = {*self.reports, *self.silent, *self.older}
+        live_members = {*self.reports, *self.silent}
         for name, report in sorted(self.reports.items()):
             inspected_members = self._inspected_members[name] - removed_members
             has_seen_all = live_members <= report.inspected.keys()
@@ -397,7 +390,7 @@ class Survey:
     def _replica_loss(self, removed_members: frozenset[str], is_strict: bool) -> str:
         ring = self.ring
         doubts: dict[str, str] = {}
-        usable_members = (self._verified_members | self.older.keys()) - removed_members
+        usable_members = self._verified_members - removed_members
         for copies in sorted(self.copy_counts):
             groups = (
                 (partition, set(ring.owners(partition, copies)))

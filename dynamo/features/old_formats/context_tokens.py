@@ -1,0 +1,37 @@
+"""The context tokens that clusters with members of the first release have issued.
+
+That release sealed them with an unkeyed 8-byte hash. Later releases, in such a cluster without a
+secret, signed them with the birth of the layout. Clients may keep tokens indefinitely, so these
+clusters continue to accept both kinds. No other cluster does, because anybody can forge them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.wire.context_token import ContextTokenCodec, SigningScheme
+
+UNSIGNED_FORMAT = 1
+"""The first byte of an unsigned token."""
+
+_UNSIGNED = SigningScheme(UNSIGNED_FORMAT, b"", 8)
+
+
+class CompatibleContextTokens(ContextTokenCodec):
+    """Issues the same tokens as its base class, and also accepts the old ones."""
+
+    def __init__(self, secrets: Sequence[str | None], view: ClusterView) -> None:
+        super().__init__(secrets, view)
+        self._view = view
+
+    def accepted_schemes(self) -> list[SigningScheme]:
+        schemes = super().accepted_schemes()
+        return [*schemes, _UNSIGNED] if self._view.protocol.has_had_first_release else schemes
+
+    def signing_keys_from_layout(self) -> list[bytes]:
+        layout = self._view.layout
+        keys = super().signing_keys_from_layout()
+        if layout.key and self._view.protocol.has_had_first_release:
+            keys += [b"%d" % birth for birth in (layout.birth, *layout.former_births)]
+        return keys
