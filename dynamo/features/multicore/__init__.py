@@ -4,7 +4,7 @@
     roster                 decides which workers should run
     member                 the worker side of supervision (`dynamo.process.member`)
     supervisor_messages    commands and reports between both sides
-    supervisor_codec       their versioned encoding; `supervisor_pickles` has that before 0.6.0
+    supervisor_codec       their versioned encoding
     supervisor_link        the worker's end of the pipes
     log_relay              merges the workers' logs
     ports, directories     the workers' sockets and data directories

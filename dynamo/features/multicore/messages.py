@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import MULTI_PROCESS_HOSTS
 
 
 class HostAnswer(PeerReply, frozen=True, tag=95):
@@ -15,7 +14,6 @@ class HostQuestion(PeerRequest[HostAnswer], frozen=True, tag=95):
     """A query or command for another process of this host."""
 
     lane = RELAYS
-    since = MULTI_PROCESS_HOSTS
 
     topic: str
     argument: str = ""

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 import struct
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, get_args
 
@@ -36,6 +36,10 @@ class IncompatibleMessage(Exception):
         )
 
 
+class UnknownEncoding(IncompatibleMessage):
+    """A message is not JSON."""
+
+
 def encode(message: Order | Report) -> bytes:
     # Unlike msgspec, `json` preserves paths and variables that are not valid UTF-8.
     content = {"version": VERSION, "type": type(message).__name__, "fields": message}
@@ -58,18 +62,19 @@ def _to_json(value: Any) -> object:
 
 def decode(data: bytes) -> Any:
     """Return a message, or None if its type is unknown. Raises `IncompatibleMessage`."""
-    content = json.loads(data)
+    try:
+        content = json.loads(data)
+    except ValueError:
+        raise UnknownEncoding("its messages are not JSON") from None
     if content["version"] != VERSION and content["type"] != CannotStart.__name__:
         raise IncompatibleMessage(f"message version {content['version']} instead of {VERSION}")
-    return build_message(content["type"], content["fields"])
-
-
-def build_message(type_name: str, fields: Mapping[str, object]) -> Any:
-    """Validate plain fields, and return them as `decode` does."""
+    type_name = content["type"]
     if type_name not in _TYPES:
         return None
     try:
-        return msgspec.convert(fields, _TYPES[type_name], dec_hook=lambda _, path: Path(path))
+        return msgspec.convert(
+            content["fields"], _TYPES[type_name], dec_hook=lambda _, path: Path(path)
+        )
     except msgspec.ValidationError as error:
         raise IncompatibleMessage(error) from None
 

@@ -11,24 +11,12 @@ from dynamo.kernel.membership.layout.host_processes import GATHER_S
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.storage.state.store_format import (
-    BASE_FORMAT,
-    MULTI_MEMBER_BARRIER,
-    PLACEMENT_BARRIER,
     SIZED_MEMBERS,
     read_format,
-)
-from dynamo.kernel.wire.protocol import (
-    CONDITIONAL_WRITES,
-    DISK_SIZES,
-    FORWARDED_WRITES,
-    HOSTS_AND_FEEDS,
-    SPEAKS,
 )
 from tests.support.cluster import GossipCluster
 from tests.support.cluster_node import TestNode
 from tests.support.rings import ask, changes, settle, watched
-
-OLDER = (FORWARDED_WRITES, CONDITIONAL_WRITES)
 
 
 def start(
@@ -187,60 +175,17 @@ def test_the_first_process_of_a_host_alone_finds_its_ring_again_with_an_empty_di
     assert len(ledger.births()) == 1
 
 
-def test_further_processes_stay_unseen_until_all_members_run_this_release() -> None:
-    cluster = GossipCluster(1)
-    n1, _ = cluster.form("n1", "n2", speaks=OLDER)
-    n2, _ = start(cluster, "n2", 2)
-    cluster.pass_time(2 * GATHER_S)
-    assert n2.view.joined
-    assert set(n1.liveness()) == {"n2"}
-    assert n2.view.layout_host.process_shortfall_reason() == (
-        "n2 uses 1 of its 2 processes until all members run this release. Upgrade n1."
-    )
-    cluster.start("n1", "n2")
-    settle(cluster, *names(n1=1, n2=2))
+def test_a_store_gets_the_format_for_sizes_when_a_member_reports_its_disk() -> None:
+    cluster = formed(n1=1, n2=1)
+    other = cluster.nodes["n2"]
+    cluster.nodes["n1"].kernel.env.disks.entries = (HostDisk(0, 1000, 0),)
+    cluster.until(lambda: other.view.ring.members[0].size == 1000, "n1 has its size")
+    assert read_format(other.engine.view()) == SIZED_MEMBERS
+    assert not other.view.layout.balances_fragments
 
 
 @pytest.mark.long
-def test_an_earlier_release_is_rejected_only_while_a_host_has_several_members() -> None:
-    cluster = formed(n1=2, n2=1)
-    older = cluster.start("n3", "n1", speaks=OLDER)
-    cluster.pass_time(10)
-    n2 = cluster.nodes["n2"]
-    assert not older.view.joined
-    assert n2.view.protocol.is_refused("n3")
-    assert n2.with_release(n2.identity.info()).speaks == (HOSTS_AND_FEEDS, SPEAKS[1])
-    assert n2.engine.view().get("meta", MULTI_MEMBER_BARRIER) is not None
-    assert read_format(n2.engine.view()) == BASE_FORMAT
-
-    start(cluster, "n1", 1, running=2)
-    settle(cluster, "n1", "n2", "n3")
-    assert n2.engine.view().get("meta", MULTI_MEMBER_BARRIER) is None
-    assert n2.view.protocol.oldest == FORWARDED_WRITES
-
-
-@pytest.mark.long
-def test_disk_sizes_wait_until_release_0_3_0_is_gone_and_then_bar_it() -> None:
-    cluster, before = formed(n1=1), (FORWARDED_WRITES, HOSTS_AND_FEEDS)
-    first = cluster.nodes["n1"]
-    cluster.start("n2", "n1", speaks=before)
-    settle(cluster, "n1", "n2")
-    first.kernel.env.disks.entries = (HostDisk(0, 1000, 0),)
-    cluster.pass_time(5)
-    assert not first.view.layout.has_disks
-
-    upgraded = cluster.start("n2", "n1")
-    cluster.until(lambda: upgraded.view.ring.members[0].size == 1000, "n1 has its size")
-    assert read_format(upgraded.engine.view()) == SIZED_MEMBERS
-    assert not upgraded.view.layout.balances_fragments
-    older = cluster.start("n3", "n1", speaks=before)
-    cluster.pass_time(10)
-    assert upgraded.view.protocol.is_refused("n3")
-    assert not older.view.joined
-
-
-@pytest.mark.long
-def test_a_cluster_created_with_disks_balances_fragments_and_keeps_release_0_4_0_out() -> None:
+def test_a_cluster_created_with_disks_balances_fragments() -> None:
     cluster = GossipCluster(1)
     for name, seed in (("n1", "n2"), ("n2", "n1"), ("n3", "n1")):
         node = cluster.start(name, seed)
@@ -249,8 +194,3 @@ def test_a_cluster_created_with_disks_balances_fragments_and_keeps_release_0_4_0
             settle(cluster, "n1", "n2")
     settle(cluster, "n1", "n2", "n3")
     assert all(member.balances_fragments for member in node.view.ring.members)
-    assert node.engine.view().get("meta", PLACEMENT_BARRIER) is not None
-    older = cluster.start("n4", "n1", speaks=(FORWARDED_WRITES, DISK_SIZES))
-    cluster.pass_time(10)
-    assert node.view.protocol.is_refused("n4")
-    assert not older.view.joined

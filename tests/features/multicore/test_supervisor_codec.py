@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-import re
+import pickle
 from pathlib import Path
 
 import pytest
@@ -11,7 +11,6 @@ import pytest
 from dynamo.config import build
 from dynamo.config.first_start import prepare_secrets
 from dynamo.features.multicore import supervisor_messages as messages
-from dynamo.features.multicore import supervisor_pickles
 from dynamo.features.multicore.supervisor_codec import (
     FrameReader,
     IncompatibleMessage,
@@ -19,10 +18,9 @@ from dynamo.features.multicore.supervisor_codec import (
     encode,
     frame,
 )
+from dynamo.features.multicore.supervisor_link import SupervisorLink
 from dynamo.kernel.ring.layout.host_disks import HostDisk
-from dynamo.kernel.wire.protocol import CODED_FILES, RELEASE_0_6
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
-from tests.support.releases import RELEASES, each_release, run_python
 
 DISK = HostDisk(1, 1 << 40, 2, "/mnt/\udcff", "leaves", "is read-only")
 PROBLEM = Problem("code", "bad", "n1", "says", "means", (Remedy("text", "command"),), True)
@@ -42,21 +40,6 @@ SETTINGS = {
     "repair": {"scrub_interval": 1000, "scrub_bytes_per_second": 10**7},
     "log": {"audit": "audit.log"},
 }
-OLD_SUPERVISOR = """
-import json, os, pickle, sys
-from pathlib import Path
-from dynamo.config import build
-from dynamo.config.first_start import prepare
-from dynamo.features.multicore.supervisor_messages import *
-
-reports = [pickle.loads(bytes.fromhex(each)) for each in sys.argv[3:]]
-print(ascii(reports))
-host = prepare(build(json.loads(sys.argv[1]), base=Path(sys.argv[2]), host_name="n1"), bytes)
-disks = reports[0].ring_disks
-start = Start(host, 1, True, "token", disks, OwnDisk(Path("/mnt"), "id"), {("::1", 9001): [5, 6]})
-for each in (start, DiskNews(disks), Retire(), Listen((1,)), RollCall(2), LogFault("x"), Stop()):
-    print(pickle.dumps(each).hex())
-"""
 
 
 @pytest.fixture
@@ -101,11 +84,7 @@ def test_default_settings_are_omitted_and_unknown_ones_refused(commands):
         decode(json.dumps(content).encode())
 
 
-@each_release(since=CODED_FILES, before=RELEASE_0_6, in_ci=RELEASES)
-def test_all_messages_are_translated_for_an_old_supervisor(release, commands, tmp_path):
-    reports = [supervisor_pickles.encode(each).hex() for each in REPORTS]
-    arguments = ("-c", OLD_SUPERVISOR, json.dumps(SETTINGS), str(tmp_path), *reports)
-    understood, *sent = run_python(release.code, *arguments).splitlines()
-    newer_fields = ", size_bytes=0|, service_level=<.*?>"
-    assert understood == re.sub(newer_fields, "", ascii(REPORTS))
-    assert [supervisor_pickles.decode(bytes.fromhex(each)) for each in sent] == commands
+def test_a_worker_asks_for_a_restart_if_its_supervisor_sends_pickles():
+    link = SupervisorLink()
+    with pytest.raises(SystemExit, match=r"not JSON\)\. Restart the node"):
+        list(link.feed(frame(pickle.dumps("Start"))))
