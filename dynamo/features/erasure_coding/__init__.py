@@ -27,5 +27,6 @@ defines the format of fragments (`dynamo.kernel.model.formats.fragments`).
     scanner                the base of the first three tasks, with its `work_queue`
     store_epochs           detects members that may have lost fragments
     checkpoint             carries the tasks' state across a clean restart
+    old_formats            migrates the evidence for fragments without dots
     rules/                 schemes, placement, parity, forecasts and problems, without I/O
 """

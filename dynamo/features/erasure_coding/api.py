@@ -37,12 +37,11 @@ from dynamo.http.routes import ApiRoutes
 from dynamo.http.shared_result import MAX_AGE_HEADER, SharedResult, read_max_age
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions
-from dynamo.kernel.hosts import host_of, hosts_of
+from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.versions import is_version_id, record_key
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.redundancy.rules.shards import Location, count_tolerable_failures, group_shards
-from dynamo.kernel.wire.protocol import CODED_FILES
 from dynamo.kernel.wire.redundancy_messages import FileRef
 from dynamo.rest.bucket_editor import BucketEditor
 from dynamo.rest.json_body import read_json
@@ -52,7 +51,7 @@ from dynamo.rest.parameters import (
     read_query,
 )
 from dynamo.rest.permissions import permissions_of
-from dynamo.text.phrases import format_count, format_names
+from dynamo.text.phrases import format_count
 
 _PREVIEW_QUERY: ParameterTypes = {
     "code": documented(str, "Preview this scheme, such as `4+2`, instead of the bucket's.")
@@ -68,7 +67,6 @@ _LESS_SAFE = OperationRefused(
     "code_less_safe", "The scheme tolerates fewer failures than replication."
 )
 _NO_SPACE = OperationRefused("too_little_room", "The erasure-coded files would no longer fit.")
-_TOO_OLD = OperationRefused("members_too_old", "A member runs a release without erasure coding.")
 
 
 class CodeChange(msgspec.Struct, forbid_unknown_fields=True):
@@ -263,7 +261,7 @@ class ErasureCodingApi:
         headers=IDEMPOTENCY_HEADER,
         body=CodeChange,
         responses={200: _Code},
-        errors=(_LESS_SAFE, _NO_SPACE, _TOO_OLD, ResultReplaced, SettingsFull),
+        errors=(_LESS_SAFE, _NO_SPACE, ResultReplaced, SettingsFull),
     )
     async def set_code(self, request: Request, bucket: str) -> HttpResponse:
         """Set a bucket's erasure coding scheme. Large files are encoded in the background."""
@@ -319,12 +317,6 @@ class ErasureCodingApi:
 
     def _encode_change(self, change: CodeChange, properties: BucketProperties) -> dict[str, str]:
         setting = change.apply_to(properties, self.plans.records.buckets.default_copies)
-        protocol = self.plans.view.protocol
-        if setting.k > 1 and not protocol.all_support(CODED_FILES):
-            outdated_hosts = format_names(hosts_of(protocol.members_before(CODED_FILES)))
-            raise OperationRefused(
-                _TOO_OLD.code, f"Upgrade {outdated_hosts} first. Erasure coding needs release 0.4."
-            )
         return {} if setting.text == (properties.document(CODE) or OFF) else {CODE: setting.text}
 
     def _preview_plan(self, bucket: Bucket, setting: CodeSetting) -> CodePlan:
@@ -415,7 +407,7 @@ def _versions_json(
         replicas = {(name, 1, 0) for name in version.copies}
         version.spare = count_tolerable_failures(group_shards(shards | replicas), replies)
         location = locations[content]
-        if replies.keys() <= location.holdings.keys():  # Release 0.4.0 reports only rows.
+        if replies.keys() <= location.holdings.keys():  # All have also checked their chunks.
             version.spare = location.spare
         version.says = describe_file_storage(
             plan, version.spare, [k for _, k, _ in shards], is_coded=version.coded

@@ -12,9 +12,9 @@ import attrs
 import msgspec
 
 from dynamo.features.erasure_coding.conversion import EncodingTask
-from dynamo.features.erasure_coding.evidence import adopt_evidence, withdraw_after_rollback
 from dynamo.features.erasure_coding.garbage_collection import FragmentCollector
 from dynamo.features.erasure_coding.messages import Content
+from dynamo.features.erasure_coding.old_formats import migrate_evidence
 from dynamo.features.erasure_coding.rebalance import FragmentRebalance
 from dynamo.features.erasure_coding.repair import FragmentRepairTask
 from dynamo.features.erasure_coding.scanner import SavedScan
@@ -37,10 +37,10 @@ class _State(msgspec.Struct, forbid_unknown_fields=True):
     candidates: list[Content]
     reminders: list[Content]
     orphans: list[Content] | None = None
-    """None if a release before 0.9.0 has written the checkpoint."""
+    """None in a checkpoint that needs `migrate_evidence`."""
 
     superseded: list[Content] = []
-    """The evidence of such a release."""
+    """The deleted contents, only in such a checkpoint."""
 
 
 @attrs.define(eq=False, repr=False, slots=False)
@@ -97,7 +97,7 @@ class CodingCheckpointer:
         if not (data := read_optional_fact(engine.view(), CHECKPOINT)):
             return
         state = None
-        with suppress(msgspec.DecodeError):  # Another release has written it.
+        with suppress(msgspec.DecodeError):  # The tasks scan instead.
             state = msgspec.msgpack.decode(data, type=_State)
         is_valid = state is not None and state.store == self._store_fingerprint()
 
@@ -105,8 +105,7 @@ class CodingCheckpointer:
         def consume(txn: Transaction) -> None:
             txn.delete("meta", CHECKPOINT)
             if state is not None and state.orphans is None:
-                withdraw_after_rollback(txn)
-                adopt_evidence(txn, state.superseded if is_valid else ())
+                migrate_evidence(txn, state.superseded if is_valid else ())
 
         engine.commit([consume])
         if state is not None and is_valid:
@@ -127,6 +126,6 @@ class CodingCheckpointer:
             self.rebuilding.store_changed()
 
     def _store_fingerprint(self) -> tuple[str, int, int, int]:
-        """Return a value that changes if any release starts on the store, or it is rebuilt."""
+        """Return a value that changes if any process starts on the store, or it is rebuilt."""
         node = self.kernel.storage.node_state
         return node.store_epoch, node.incarnation, *self._records.totals()

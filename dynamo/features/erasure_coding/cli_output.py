@@ -81,17 +81,14 @@ def set_code(client: NodeClient, path: str, change: Json, error_prefix: str = ""
         return client.request("PUT", f"{path}/code", body=change)
     except Failure as failure:
         reason = failure.message.replace("ask again with force", "add --force")
-        if failure.code == "no_such_route":
-            reason = "This node runs a release without erasure coding. Upgrade all nodes first."
         message = f"{error_prefix} {reason}".strip()
         raise Failure(message, failure.exit_code, failure.code, document=failure.document) from None
 
 
 def fetch_codes(client: NodeClient, *, with_savings: bool = False) -> list[Json]:
-    """Fetch the buckets that use or have used erasure coding. Empty before release 0.4."""
+    """Fetch the buckets that use or have used erasure coding."""
     headers = {} if with_savings else {"Prefer": "return=minimal"}
-    response = client.request("GET", "/v1/codes", headers=headers, accept=(404,))
-    return list(response.json()["buckets"]) if response.status == 200 else []
+    return list(client.request("GET", "/v1/codes", headers=headers).json()["buckets"])
 
 
 def format_code(code: Json) -> str:
@@ -157,7 +154,7 @@ def _format_sizes(code: Json) -> dict[str, str]:
         name: approx_sign + render_size(code[f"{name}_bytes"]) for name in ("coded", "waiting")
     }
     savings = "-" * (code["saved_bytes"] < 0) + render_size(abs(code["saved_bytes"]))
-    return sizes | {"saved": (approx_sign if code.get("saved_exact", True) else "~") + savings}
+    return sizes | {"saved": (approx_sign if code["saved_exact"] else "~") + savings}
 
 
 def describe_pending_fragments(codes: Sequence[Json], *, with_reason: bool = True) -> str:

@@ -11,7 +11,6 @@ import click
 
 from dynamo.cli_support.command_aliases import AliasGroup
 from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
-from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paging import paginate
 from dynamo.text.phrases import escape_control_chars, format_count, render_size
@@ -65,13 +64,8 @@ def discard(session: Session, yes: bool) -> None:
 
 def _fetch_pages(client: NodeClient) -> Iterator[Page]:
     fetch = partial(client.request, "GET", "/v1/orphans")
-    try:
-        for page in paginate(fetch, parameter="cursor", field="cursor"):
-            yield page.json()["files"]
-    except Failure as failure:
-        if failure.code == "no_such_route":
-            raise Failure("This node runs a release before 0.9.0. Upgrade it first.") from None
-        raise
+    for page in paginate(fetch, parameter="cursor", field="cursor"):
+        yield page.json()["files"]
 
 
 def _summarize(files: Page) -> str:

@@ -26,7 +26,6 @@ from dynamo.features.erasure_coding.scanner import (
     worst_verdict,
 )
 from dynamo.kernel.handover.gate import HeldForSnapshots
-from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.receipts import (
@@ -36,8 +35,6 @@ from dynamo.kernel.model.record import Record, Version
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import mark_erasure_coded
-from dynamo.kernel.wire.protocol import CODED_FILES
-from dynamo.text.phrases import format_names
 
 
 @attrs.define(eq=False, repr=False, slots=False)
@@ -98,18 +95,11 @@ class EncodingTask(ScanningTask):
 
     async def process_batch(self, plan: CodePlan, keys: list[bytes]) -> dict[bytes, Verdict]:
         plans = self.plans
-        protocol = self.plans.view.protocol
         keys = [key for key in keys if plan.k > 1 and plans.view.name in plans.owners(plan, key)]
-        if keys and not protocol.all_support(CODED_FILES):
-            outdated_hosts = format_names(hosts_of(protocol.members_before(CODED_FILES)))
-            return dict.fromkeys(
-                keys, Verdict("failed", f"{outdated_hosts} must run release 0.4 or later.")
-            )
         verdicts = {key: blocker for key in keys if (blocker := self._find_blocker(plan, key))}
         keys = [key for key in keys if key not in verdicts]
         if not keys:
             return verdicts
-        await protocol.raise_min_version(CODED_FILES)
         versions_by_key = await plans.records.read_in_thread(
             partial(read_versions, plan.bucket_id, keys)
         )

@@ -7,20 +7,16 @@ fragment names the versions for which it was stored, and is freed once each is k
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from functools import partial, reduce
-from itertools import compress
+from functools import reduce
 
 import attrs
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import PeerProtocolError
-from dynamo.features.erasure_coding.chunk_lookup import find_fragment_rows
 from dynamo.features.erasure_coding.messages import (
     Content,
     ContentStatesReply,
-    FragmentsSetAside,
-    FragmentsSetAsideReply,
     ReadContentStates,
 )
 from dynamo.features.erasure_coding.plans import CodePlanRegistry
@@ -38,7 +34,6 @@ from dynamo.kernel.storage.records import (
     superseded_contents,
 )
 from dynamo.kernel.storage.records.fragment_rows import row_key_prefix
-from dynamo.kernel.wire.protocol import ASIDE_FRAGMENTS, FRAGMENT_EVIDENCE, UNKNOWN
 
 
 @attrs.define(eq=False, repr=False)
@@ -52,16 +47,9 @@ class ContentSurvey:
         """Return what the participants of a purge know together. Raises their errors."""
         if not contents:
             return {}
-        version_of = self.plans.view.protocol.version_of
-        members = self.rounds.participants()
-        names = [name for name in members if not is_older_member(self.plans, name)]
-        older_names = [n for n in members if n not in names and version_of(n) >= ASIDE_FRAGMENTS]
+        names = self.rounds.participants()
         states: dict[Content, list[ContentState]] = {content: [] for content in contents}
         batch = tuple(states)
-        for older_reply in await self.rounds.collect_replies(older_names, FragmentsSetAside(batch)):
-            await self.adopt(list(compress(batch, older_reply.superseded)))
-            for content in compress(batch, older_reply.needed):
-                states[content].append(ContentState(is_set_aside=True, is_needed=True))
         replies = await self.rounds.collect_replies(names, ReadContentStates(batch))
         for name, reply in zip(names, replies, strict=True):
             if len(reply.states) != len(batch):
@@ -70,29 +58,10 @@ class ContentSurvey:
                 states[content].append(replace(state, holders=(name,) * len(state.fragments)))
         return {content: combine_states(states[content]) for content in batch}
 
-    async def adopt(self, contents: Sequence[Content]) -> None:
-        """Store the evidence that a member of an earlier release has only in memory."""
-        if contents:
-            await self.plans.records.submit(
-                lambda txn, _: adopt_evidence(txn, contents), frees_space=True
-            )
-
     def handle_read(self, op: ReadContentStates) -> Deferred[ContentStatesReply]:
         return self.plans.records.read_in_thread(
             lambda view: ContentStatesReply(tuple([self._read_state(view, c) for c in op.contents]))
         )
-
-    def handle_older_read(self, op: FragmentsSetAside) -> Deferred[FragmentsSetAsideReply]:
-        """Answer a leader of release 0.8.0, so that it too frees only what was deleted."""
-
-        def read(view: View) -> FragmentsSetAsideReply:
-            return FragmentsSetAsideReply(
-                tuple([set_aside.needs_fragments(view, *content) for content in op.contents]),
-                tuple([_has_deleted_fragment(view, content) for content in op.contents]),
-                has_lost_partition=True,
-            )
-
-        return self.plans.records.read_in_thread(read)
 
     def _read_state(self, view: View, content: Content) -> ContentState:
         prefix = row_key_prefix(*content)
@@ -112,22 +81,6 @@ class ContentSurvey:
         if not (chunks := fragment.own_chunks):
             return 0
         return measure(chunks[0]).stored * (len(chunks) - 1) + measure(chunks[-1]).stored
-
-
-def is_older_member(plans: CodePlanRegistry, name: str) -> bool:
-    """Return True if a member is known to run a release that stores no evidence."""
-    return UNKNOWN < plans.view.protocol.version_of(name) < FRAGMENT_EVIDENCE
-
-
-async def list_superseded_for(
-    plans: CodePlanRegistry, leader: str, contents: Sequence[Content]
-) -> tuple[Content, ...]:
-    """Return `NameFragments.superseded` for a report to this leader."""
-    if not is_older_member(plans, leader):
-        return ()
-    return await plans.records.read_in_thread(
-        lambda view: tuple(filter(partial(_has_deleted_fragment, view), contents))
-    )
 
 
 def list_dropped_contents(
@@ -156,14 +109,12 @@ def adopt_evidence(txn: Transaction, contents: Iterable[Content]) -> None:
     """Record a delete that names no versions, as one of those that the local fragments name."""
     for content in contents:
         prefix = row_key_prefix(*content)
-        superseded_contents.add_evidence(txn, prefix, _join_dots(_read_fragments(txn, prefix)))
+        superseded_contents.add_evidence(txn, prefix, read_dots(txn, prefix))
 
 
-def withdraw_after_rollback(txn: Transaction) -> None:
-    """Withdraw the evidence for all contents that an earlier release may have encoded again."""
-    for prefix in superseded_contents.list_prefixes(txn):
-        if not _join_dots(_read_fragments(txn, prefix)):
-            superseded_contents.withdraw_evidence(txn, prefix)
+def read_dots(view: View, prefix: bytes) -> dict[str, int]:
+    """Return the versions that the local fragments of a content name."""
+    return _join_dots(_read_fragments(view, prefix))
 
 
 def has_version(view: View, table: str, content: Content) -> bool:
@@ -181,16 +132,6 @@ def is_unneeded(view: View, content: Content) -> bool:
         or has_version(view, table, content)
         for table in record_rows.TABLES
     )
-
-
-def _has_deleted_fragment(view: View, content: Content) -> bool:
-    """Return True if this disk alone proves a delete. Only a holder knows of later uploads."""
-    prefix = row_key_prefix(*content)
-    state = ContentState(
-        dots=_join_dots(_read_fragments(view, prefix)),
-        evidence=superseded_contents.read_evidence(view, prefix),
-    )
-    return state.is_deleted and bool(find_fragment_rows(view, content))
 
 
 def _read_fragments(view: View, prefix: bytes) -> list[Fragment]:

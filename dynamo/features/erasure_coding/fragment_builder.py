@@ -28,7 +28,6 @@ from dynamo.kernel.storage.records.chunk_pins import INTERNAL_UPLOAD_PREFIX
 from dynamo.kernel.storage.records.chunk_references import require_chunks
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.protocol import CODED_FILES
 from dynamo.runtime.locks import Lock, Semaphore
 from dynamo.runtime.outcomes import gather_results
 
@@ -229,7 +228,6 @@ class FragmentBuilder:
     async def _commit_fragment(self, build: FragmentBuild) -> None:
         """Commit the row of a fragment whose chunks are all on this disk."""
         plan = build.plan
-        plans = self.readers.plans
         fragment = replace(build.fragment, cut=build.stripe_chunks[-1].cut)
         if fragment.index >= fragment.k:
             sizes = tuple([size for chunk in build.stripe_chunks for size in chunk.sizes])
@@ -242,7 +240,6 @@ class FragmentBuilder:
             require_chunks(self.records.chunks, effects, EMPTY, record)
             fragment_rows.put_fragment(txn, effects, build.row, fragment)
 
-        await plans.view.protocol.raise_min_version(CODED_FILES)
         if build.uses_reserve:
             await self.records.flush_queue.wait(fragment.own_chunks)
             await self.records.submit(job, frees_space=True)

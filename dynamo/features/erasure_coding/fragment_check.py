@@ -23,7 +23,6 @@ from dynamo.kernel.redundancy.locator import REPLY_TIMEOUT_S
 from dynamo.kernel.redundancy.rules.shards import count_tolerable_failures, group_shards
 from dynamo.kernel.replica.chunk_verification import find_unverified
 from dynamo.kernel.replica.fan_out import query_members
-from dynamo.kernel.wire.protocol import WIDE_SEARCHES
 from dynamo.runtime.outcomes import gather_results
 
 
@@ -45,7 +44,7 @@ async def count_spare_hosts(
         owners.intersection_update(ring.owners(ring.partition(*record_id), copies))
     content = content_id(chunks)
     spares = []
-    is_wide = len(chunks) > WINDOW_MAX and view.protocol.all_support(WIDE_SEARCHES)
+    is_wide = len(chunks) > WINDOW_MAX
     window = WINDOW_MAX if is_wide else WINDOW
     for digest in _list_window_starts(chunks, window):
         await meter.throttle()

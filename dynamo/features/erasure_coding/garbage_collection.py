@@ -29,7 +29,6 @@ from dynamo.features.erasure_coding.evidence import (
     ContentSurvey,
     adopt_evidence,
     has_version,
-    is_older_member,
     is_unneeded,
     list_dropped_contents,
 )
@@ -61,7 +60,6 @@ from dynamo.kernel.storage.records import (
 )
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.wire.control_messages import TombstoneCheckReply
-from dynamo.kernel.wire.protocol import FULL_CLUSTERS
 from dynamo.runtime.outcomes import gather_results
 
 BATCH = 128
@@ -139,9 +137,7 @@ class FragmentCollector(Task):
         if any(
             any(fragment_rows.scan_row_keys(records.engine.view(), bucket_id))
             for bucket_id in deleted_buckets
-        ) and (
-            reason := self.rounds.wait_reason(self.plans.all_members(), needs_steady_ring=False)
-        ):
+        ) and (reason := self._round_blocker(self.plans.all_members())):
             return reason
         if not self.candidates:
             return ""
@@ -151,8 +147,7 @@ class FragmentCollector(Task):
         return self._round_blocker(members)
 
     def _round_blocker(self, members: list[str]) -> str:
-        is_mixed = not self.plans.view.protocol.all_support(FULL_CLUSTERS)
-        return self.rounds.wait_reason(members, needs_steady_ring=is_mixed)
+        return self.rounds.wait_reason(members, needs_steady_ring=False)
 
     def _skips_member(self, members: list[str]) -> bool:
         return not set(members).issuperset(self.plans.view.layout.removed)
@@ -172,7 +167,6 @@ class FragmentCollector(Task):
         them."""
         if not all(self._is_purge_leader(bucket_id, key) for bucket_id, key, _ in op.contents):
             raise NotReady(f"{self.plans.view.name} has a different ring or bucket list.")
-        await self.survey.adopt(op.superseded)
         for content in await self._find_unreferenced(list(op.contents)):
             if not self._add_candidate(content):
                 raise Overloaded("list of fragments to free")
@@ -334,15 +328,14 @@ class FragmentCollector(Task):
         are_untouched = [
             records.watches.is_untouched(op.sender, op.number, c[:2]) for c in op.contents
         ]
-        is_older_leader = is_older_member(self.plans, op.sender)
 
         def job(txn: Transaction, effects: CommitEffects) -> TombstoneCheckReply:
             are_purged = []
             chunk_count = 0
             for content, is_untouched in zip(op.contents, are_untouched, strict=True):
                 rows = find_fragment_rows(txn, content)
-                # Another holder may miss this round, and an older leader forgets its evidence.
-                if is_untouched and not op.is_for_leavers and (rows or is_older_leader):
+                # Another holder may miss this round.
+                if is_untouched and not op.is_for_leavers and rows:
                     adopt_evidence(txn, [content])
                 are_purged.append(is_untouched and chunk_count <= BATCH_CHUNKS_MAX)
                 if are_purged[-1]:

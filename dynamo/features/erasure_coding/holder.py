@@ -30,10 +30,9 @@ from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.hosts import format_member
 from dynamo.kernel.model.formats.fragments import Fragment, content_id
 from dynamo.kernel.storage.disk.engine import Transaction
-from dynamo.kernel.storage.records import fragment_rows, superseded_contents
+from dynamo.kernel.storage.records import fragment_rows
 from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
 from dynamo.kernel.storage.records.row_repair import read_from_device
-from dynamo.kernel.wire.protocol import FULL_CLUSTERS
 from dynamo.runtime.outcomes import gather_results
 
 SLICE_S = 1.0
@@ -182,13 +181,12 @@ class FragmentHolder:
         )
         reason = await self.capacity.shortage_reason() if may_reencode else ""
         free_bytes = await records.preloader.call(records.chunks.free_bytes)
-        has_turns = view.protocol.all_support(FULL_CLUSTERS)
 
         async def admit_build(state: _FileState) -> None:
             reader = FragmentReader(self.builder.readers, (op.bucket_id, state.file.key))
             is_conversion = op.frees or bool(state.other_rows)
             is_ample = self.capacity.has_ample_space(state.fragment(plan), free_bytes)
-            is_tight = is_conversion and has_turns and not is_ample
+            is_tight = is_conversion and not is_ample
             # Only a search tells a new holder whether its fragment was lost, or is of a new scheme.
             may_wait = (reason or is_tight) and (
                 op.frees or await reader.has_redundancy(state.file.chunks[0])
@@ -318,7 +316,7 @@ class FragmentHolder:
         for state in states:
             records.watches.record_write(op.bucket_id, state.file.key)
         are_committed = await records.submit(
-            lambda txn, _: [_claim_row(txn, op, state) for state in states],
+            lambda txn, _: [_claim_row(txn, state) for state in states],
             frees_space=True,
         )
         self._require_terms(op)
@@ -333,12 +331,8 @@ class FragmentHolder:
                     self.rebalance.schedule_repair(op.bucket_id, row)
 
 
-def _claim_row(txn: Transaction, op: KeepFragments, state: _FileState) -> bool:
+def _claim_row(txn: Transaction, state: _FileState) -> bool:
     """Protect a fragment from the evidence of earlier deletes. Return True if its row exists."""
-    file = state.file
-    if file.dots:
-        fragment_rows.add_dots(txn, state.row, file.dots)
-    elif op.frees and not file.old_k:  # An owner of an earlier release encodes a new version.
-        prefix = fragment_rows.row_key_prefix(op.bucket_id, file.key, file.content)
-        superseded_contents.withdraw_evidence(txn, prefix)
+    if state.file.dots:
+        fragment_rows.add_dots(txn, state.row, state.file.dots)
     return fragment_rows.has_row(txn, state.row)

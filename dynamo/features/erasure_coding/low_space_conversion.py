@@ -15,7 +15,6 @@ from dynamo.features.erasure_coding.holder_client import HolderClient, Verdict
 from dynamo.features.erasure_coding.messages import BuildInTurn, CodedFile, HolderResponse, TurnStep
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.wire.protocol import FULL_CLUSTERS
 from dynamo.runtime.outcomes import gather_results
 
 
@@ -25,7 +24,7 @@ async def convert_files(
     """Have the holders build these files' fragments. After `kept`, the old data may be freed."""
     view = client.plans.view
     verdicts = await client.request_fragments(plan, files, frees=True)
-    if not (client.full_holders and view.protocol.all_support(FULL_CLUSTERS)):
+    if not client.full_holders:
         return verdicts
     has_progressed = False
     for index, file in enumerate(files):

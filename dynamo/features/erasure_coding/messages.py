@@ -13,12 +13,6 @@ from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.disk.chunks import DIGEST_BYTES
 from dynamo.kernel.wire.control_messages import TOMBSTONES, TombstoneCheckReply
 from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
-from dynamo.kernel.wire.protocol import (
-    ASIDE_FRAGMENTS,
-    CODED_FILES,
-    FRAGMENT_EVIDENCE,
-    FULL_CLUSTERS,
-)
 
 BUILDS = RequestLane(4)
 """The request queue for builds, which occupy the peer for about a second."""
@@ -57,7 +51,7 @@ class CodedFile(msgspec.Struct, frozen=True, array_like=True):
     """The k of the fragment that the sender wants to free, or 0 if it frees none."""
 
     dots: Dots = ()
-    """The versions for which the sender needs the fragment. Releases before 0.9.0 name none."""
+    """The versions for which the sender needs the fragment. Empty if it moves one without dots."""
 
     chunk_bytes: int = 0
     """As in `Fragment`."""
@@ -85,7 +79,6 @@ class KeepFragments(PeerRequest[KeepReply], frozen=True, tag=100):
     """Ask a holder to build and confirm its fragment of each file, if it agrees on `terms`."""
 
     lane = BUILDS
-    since = CODED_FILES
 
     bucket_id: bytes
     terms: Terms
@@ -113,7 +106,6 @@ class BuildInTurn(PeerRequest[KeepReply], frozen=True, tag=160):
     """
 
     lane = BUILDS
-    since = FULL_CLUSTERS
 
     bucket_id: bytes
     terms: Terms
@@ -148,13 +140,12 @@ class FindChunks(PeerRequest[FoundReply], frozen=True, tag=101):
     """Ask which data and parity the peer stores for a file, starting at the chunk `digest`."""
 
     lane = SEARCHES
-    since = CODED_FILES
 
     bucket_id: bytes
     key: bytes
     digest: bytes
     window: int = 0
-    """How many later chunks to cover, if more than usual. Releases before 0.10.0 ignore it."""
+    """How many later chunks to cover, if more than usual."""
 
 
 class YesReply(PeerReply, frozen=True, tag=102):
@@ -166,22 +157,20 @@ class YesReply(PeerReply, frozen=True, tag=102):
 class NameFragments(PeerRequest[YesReply], frozen=True, tag=102):
     """Report the sender's fragments to the primary owner, which purges unreferenced ones.
 
-    Since 0.5.0, the reply says of which contents the owner has a fragment itself.
+    The reply says of which contents the owner has a fragment itself.
     """
 
     lane = CHORES
-    since = CODED_FILES
 
     contents: tuple[Content, ...]
     superseded: tuple[Content, ...] = ()
-    """Those that the sender knows to be deleted. Only sent by and to releases before 0.9.0."""
+    """Reserved position."""
 
 
 class FragmentCheck(PeerRequest[TombstoneCheckReply], frozen=True, tag=103):
     """The first phase of a fragment purge: ask which contents the peer no longer references."""
 
     lane = TOMBSTONES
-    since = CODED_FILES
 
     sender: str
     ring: str
@@ -193,7 +182,6 @@ class FragmentPurge(PeerRequest[TombstoneCheckReply], frozen=True, tag=104):
     """The last phase of a fragment purge: delete the peer's fragments of these contents."""
 
     lane = TOMBSTONES
-    since = CODED_FILES
 
     sender: str
     number: int
@@ -207,32 +195,8 @@ class BucketsFreed(PeerRequest[YesReply], frozen=True, tag=105):
     """Ask for each bucket if the peer knows that it is deleted, and has no record of it left."""
 
     lane = CHORES
-    since = CODED_FILES
 
     bucket_ids: tuple[bytes, ...]
-
-
-class FragmentsSetAsideReply(PeerReply, frozen=True, tag=245):
-    needed: tuple[bool, ...]
-    """For each content, whether a set-aside file of the peer needs its fragments."""
-
-    superseded: tuple[bool, ...]
-    """For each content, whether the peer remembers a commit that has superseded its version."""
-
-    has_lost_data: bool = False
-    """Only release 0.8.0 sets and reads this."""
-
-    has_lost_partition: bool = False
-    """True to make a leader of release 0.8.0 free only superseded contents."""
-
-
-class FragmentsSetAside(PeerRequest[FragmentsSetAsideReply], frozen=True, tag=245):
-    """The form of `ReadContentStates` that release 0.8.0 sends and answers."""
-
-    lane = CHORES
-    since = ASIDE_FRAGMENTS
-
-    contents: tuple[Content, ...]
 
 
 class ContentStatesReply(PeerReply, frozen=True, tag=247):
@@ -243,7 +207,6 @@ class ReadContentStates(PeerRequest[ContentStatesReply], frozen=True, tag=247):
     """Ask for the peer's versions, fragments and evidence of these contents."""
 
     lane = CHORES
-    since = FRAGMENT_EVIDENCE
 
     contents: tuple[Content, ...]
 
@@ -267,7 +230,6 @@ class ListOrphans(PeerRequest[OrphansReply], frozen=True, tag=248):
     """Ask for a page of the orphans that the peer has found, with ids above `after`."""
 
     lane = CHORES
-    since = FRAGMENT_EVIDENCE
 
     after: str
 
@@ -276,7 +238,6 @@ class DiscardOrphans(PeerRequest[YesReply], frozen=True, tag=249):
     """Pass on the operator's consent. The reply has one item for each id that the peer knows."""
 
     lane = CHORES
-    since = FRAGMENT_EVIDENCE
 
     ids: tuple[str, ...]
 
@@ -284,14 +245,13 @@ class DiscardOrphans(PeerRequest[YesReply], frozen=True, tag=249):
 class CodingReply(PeerReply, frozen=True, tag=106):
     buckets: tuple[BucketCoding, ...]
     lacks_fragments: bool
-    """True while the member builds fragments. Only release 0.4.0 reads this."""
+    """Reserved position."""
 
 
 class ReadCoding(PeerRequest[CodingReply], frozen=True, tag=106):
     """Request the peer's erasure coding progress for each bucket."""
 
     lane = SEARCHES
-    since = CODED_FILES
 
     measures: bool = True
     """False to skip measuring disk usage, which reads all fragment rows."""
@@ -309,7 +269,6 @@ class ListFragments(PeerRequest[FragmentsReply], frozen=True, tag=107):
     """Ask for the large versions and the fragments that the peer has of a key."""
 
     lane = SEARCHES
-    since = CODED_FILES
 
     bucket_id: bytes
     key: bytes
@@ -339,7 +298,6 @@ class ComputeChunk(PeerRequest[ComputedReply], frozen=True, tag=108):
     """Ask the peer to compute the chunk `index` of a stripe, and to send it."""
 
     lane = STRIPES
-    since = CODED_FILES
 
     k: int
     index: int
@@ -354,10 +312,9 @@ class ComputeChunk(PeerRequest[ComputedReply], frozen=True, tag=108):
 
 
 class FragmentsLost(PeerRequest[YesReply], frozen=True, tag=109):
-    """Notify the peer that the sender has lost fragments in a bucket and cannot identify them."""
+    """Have the peer check a bucket, because the sender lacks unknown fragments or their dots."""
 
     lane = CHORES
-    since = CODED_FILES
 
     bucket_id: bytes
 
@@ -391,7 +348,7 @@ class FragmentUsage(msgspec.Struct, frozen=True, array_like=True):
     """False if the figures come from a sample."""
 
     referenced: int = 0
-    """The same as `replicas`, but a shared chunk counts each time. 0 before release 0.6.0."""
+    """The same as `replicas`, but a shared chunk counts each time."""
 
     free: int | None = None
     """The disk's free bytes when the measurement ended, if known."""
@@ -429,7 +386,6 @@ MESSAGES = (
     FragmentCheck,
     FragmentPurge,
     BucketsFreed,
-    FragmentsSetAside,
     ReadContentStates,
     ListOrphans,
     DiscardOrphans,
@@ -444,7 +400,6 @@ MESSAGES = (
     CodingReply,
     FragmentsReply,
     ComputedReply,
-    FragmentsSetAsideReply,
     ContentStatesReply,
     OrphansReply,
 )

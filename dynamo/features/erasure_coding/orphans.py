@@ -22,7 +22,6 @@ from dynamo.kernel.model.formats.versions import NULL, version_id_of
 from dynamo.kernel.redundancy.rules.shards import group_shards
 from dynamo.kernel.redundancy.service import OrphanProvider
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
-from dynamo.kernel.wire.protocol import FRAGMENT_EVIDENCE
 from dynamo.kernel.wire.redundancy_messages import OrphanedShards, ShardSet
 
 PAGE_FILES = 200
@@ -37,9 +36,6 @@ class _Orphan:
     """Changes if a fragment is stored for another version, which voids the consent."""
 
     size: int
-    is_certain: bool
-    """False if a member of an earlier release could not say whether it has a record."""
-
     shards: tuple[ShardSet, ...]
     has_consent: bool = False
 
@@ -60,14 +56,13 @@ class OrphanList(OrphanProvider):
     def update(self, content: Content, state: ContentState) -> None:
         """Add, keep or remove a content, according to what all members know about it."""
         previous = self._orphans.pop(content, None)
-        is_certain = self.plans.view.protocol.all_support(FRAGMENT_EVIDENCE)
-        if state.is_needed or state.is_deleted or (is_certain and not state.fragments):
+        if state.is_needed or state.is_deleted or not state.fragments:
             return
         identity = msgspec.msgpack.encode((content, sorted(state.dots.items())))
         orphan_id = blake2b(identity, digest_size=16).hexdigest()
         holdings = zip(state.holders, state.fragments, strict=False)
         shards = group_shards((name, k, index) for name, (k, index) in holdings)
-        orphan = _Orphan(orphan_id, state.size, is_certain, tuple(shards))
+        orphan = _Orphan(orphan_id, state.size, tuple(shards))
         if previous is not None and previous.id == orphan.id:
             orphan.has_consent = previous.has_consent
         if len(self._orphans) < QUEUE_MAX:  # The holders' next scan reports the others again.
@@ -135,5 +130,5 @@ class OrphanList(OrphanProvider):
     def _list_undecided(self) -> Iterator[tuple[Content, _Orphan]]:
         buckets = self.plans.records.buckets.by_id
         for content, orphan in self._orphans.items():
-            if orphan.is_certain and not orphan.has_consent and content[0] in buckets:
+            if not orphan.has_consent and content[0] in buckets:
                 yield content, orphan

@@ -8,7 +8,7 @@ from typing import Annotated
 import attrs
 import msgspec
 
-from dynamo.errors import BadRequest, NotReady, OperationRefused, PeerFault
+from dynamo.errors import BadRequest, NotReady, PeerFault
 from dynamo.features.erasure_coding.messages import DiscardOrphans, ListOrphans, OrphanEntry
 from dynamo.features.erasure_coding.orphans import PAGE_FILES
 from dynamo.http.errors import HttpResponse, json_response
@@ -18,13 +18,11 @@ from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.repair.purge_rounds import PurgeRounds
 from dynamo.kernel.wire.message import PeerRequest, Reply
-from dynamo.kernel.wire.protocol import FRAGMENT_EVIDENCE
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.text.phrases import format_names
 
 _PAGE_QUERY: ParameterTypes = {"cursor": documented(str, "The `cursor` of the last response.")}
-_TOO_OLD = OperationRefused("members_too_old", "A member runs a release before 0.9.0.")
 _ID = re.compile("[0-9a-f]{32}")
 
 
@@ -59,7 +57,6 @@ class OrphansApi:
         balancing="repeat",
         query=_PAGE_QUERY,
         responses={200: _OrphanPage},
-        errors=(_TOO_OLD,),
     )
     async def list_orphans(self, request: Request) -> HttpResponse:
         """List the files that have fragments, but no record and no evidence of a delete."""
@@ -76,7 +73,6 @@ class OrphansApi:
         balancing="once",
         body=_OrphanDiscard,
         responses={200: _OrphansAccepted},
-        errors=(_TOO_OLD,),
     )
     async def discard_orphans(self, request: Request) -> HttpResponse:
         """Permanently free the fragments of listed orphans."""
@@ -93,12 +89,6 @@ class OrphansApi:
         if down_hosts := hosts_of(name for name in names if not view.is_healthy(name)):
             raise NotReady(
                 f"Start or remove {format_names(down_hosts)} first. Every node must be asked."
-            )
-        if old_hosts := hosts_of(
-            n for n in names if view.protocol.version_of(n) < FRAGMENT_EVIDENCE
-        ):
-            raise OperationRefused(
-                _TOO_OLD.code, f"Upgrade {format_names(old_hosts)} to 0.9.0 first."
             )
         try:
             return await self.rounds.collect_replies(names, op)

@@ -17,7 +17,6 @@ import attrs
 from dynamo.bounds import BoundedMap
 from dynamo.errors import DynamoError, Overloaded, StorageFault
 from dynamo.features.erasure_coding.chunk_lookup import find_fragment_rows
-from dynamo.features.erasure_coding.evidence import list_superseded_for
 from dynamo.features.erasure_coding.fragment_builder import FragmentBuild, FragmentBuilder
 from dynamo.features.erasure_coding.handover import FragmentHandover
 from dynamo.features.erasure_coding.holder_client import (
@@ -44,7 +43,6 @@ from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import chunk_references, fragment_rows
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.row_repair import read_from_device
-from dynamo.kernel.wire.protocol import FULL_CLUSTERS
 from dynamo.runtime.outcomes import gather_results
 
 PAGE_ROWS = 8 * BATCH
@@ -121,6 +119,9 @@ class FragmentRebalance(ScanningTask):
     _is_deep: dict[bytes, bool] = attrs.field(factory=dict, init=False)
     """For each bucket, whether its current scan checks that all chunk files exist."""
 
+    _asked_for_dots: dict[bytes, set[str]] = attrs.field(factory=dict, init=False)
+    """For each bucket, the owners that `_request_dots` has reached since its last scan began."""
+
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
         self.builder.watchers.append(self._fragment_built)
@@ -142,6 +143,7 @@ class FragmentRebalance(ScanningTask):
 
     def begin_scan(self, scan: BucketScan) -> None:
         super().begin_scan(scan)
+        self._asked_for_dots.pop(scan.plan.bucket_id, None)
         losses = self._losses.pop(scan.plan.bucket_id, 0)
         self._is_deep[scan.plan.bucket_id] = losses >= MASS_LOSS_CHUNKS or self.is_hurried()
 
@@ -389,19 +391,18 @@ class FragmentRebalance(ScanningTask):
             self.scans[plan.bucket_id].awaited_members.update(down_members)
             for row in fragments:
                 self.scans[plan.bucket_id].defer(row)
-        is_mixed = not plans.view.protocol.all_support(FULL_CLUSTERS)
-        if down_members or (is_mixed and plans.view.layout.stage != "steady"):
-            return {}  # Nothing can be purged until the member returns or the ring change ends.
+        if down_members:
+            return {}  # Nothing can be purged until the member returns.
         contents_by_leader: dict[str, dict[bytes, Content]] = {}
         for row, fragment in fragments.items():
             content = (plan.bucket_id, fragment.key, fragment_rows.parse_row_key(row)[0])
             contents_by_leader.setdefault(plans.purge_leader(plan, fragment.key), {})[row] = content
 
         async def report_to_leader(name: str, contents: dict[bytes, Content]) -> None:
-            files = tuple(contents.values())
-            superseded = await list_superseded_for(plans, name, files)
             try:
-                reply = await plans.view.replica(name).call(NameFragments(files, superseded))
+                reply = await plans.view.replica(name).call(NameFragments(tuple(contents.values())))
+                if not all(fragments[row].dots for row in contents):
+                    await self._request_dots(plan.bucket_id, name)
             except DynamoError as error:
                 verdicts.update(dict.fromkeys(contents, Verdict("failed", str(error))))
             else:
@@ -412,6 +413,17 @@ class FragmentRebalance(ScanningTask):
 
         await gather_results(report_to_leader(*report) for report in contents_by_leader.items())
         return verdicts
+
+    async def _request_dots(self, bucket_id: bytes, owner: str) -> None:
+        """Have an owner confirm its versions again, which adds their dots to the fragments.
+
+        Until then, an earlier delete of equal content counts as evidence against such a fragment.
+        An orphan never gets dots, so each owner is asked only once per scan.
+        """
+        asked_owners = self._asked_for_dots.setdefault(bucket_id, set())
+        if owner not in asked_owners:
+            await self.plans.view.replica(owner).call(FragmentsLost(bucket_id))
+            asked_owners.add(owner)
 
     def _unreadable_verdict(self, plan: CodePlan, key: bytes) -> Verdict:
         """Return the verdict for a fragment that cannot move because its file is unreadable."""

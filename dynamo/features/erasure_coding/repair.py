@@ -1,7 +1,8 @@
 """Rebuilds lost fragments.
 
 Each owner asks the holders to confirm its encoded versions, in batches. A holder with an empty disk
-thereby learns which fragments it lacks, and reconstructs them from the others.
+thereby learns which fragments it lacks, and reconstructs them from the others. A fragment
+without dots learns its versions.
 """
 
 from __future__ import annotations
@@ -21,7 +22,6 @@ from dynamo.features.erasure_coding.scanner import (
     worst_verdict,
 )
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.wire.protocol import FRAGMENT_EVIDENCE
 
 
 @attrs.define(eq=False, repr=False, slots=False)
@@ -29,16 +29,6 @@ class FragmentRepairTask(ScanningTask):
     """The task that checks the fragments of the files that this member owns."""
 
     name = "rebuilding"
-
-    _has_older_member: bool = attrs.field(default=False, init=False)
-
-    async def members_changed(self) -> None:
-        """Scan at the end of an upgrade, so that all fragments learn their versions."""
-        await super().members_changed()
-        has_older_member = self.plans.view.protocol.has_member_before(FRAGMENT_EVIDENCE)
-        if self._has_older_member and not has_older_member:
-            self.store_changed()
-        self._has_older_member = has_older_member
 
     def record_changed(self, plan: CodePlan, key: bytes, old: Record, new: Record) -> None:
         """Queue a check of any encoded version that arrived from a peer, as in disk recovery."""

@@ -111,7 +111,6 @@ class ErasureCodingService:
             messages.FragmentCheck: self.freeing.handle_check,
             messages.FragmentPurge: self.freeing.handle_purge,
             messages.BucketsFreed: self.freeing.handle_buckets_freed,
-            messages.FragmentsSetAside: self.freeing.survey.handle_older_read,
             messages.ReadContentStates: self.freeing.survey.handle_read,
             messages.ListOrphans: self.freeing.orphans.handle_list,
             messages.DiscardOrphans: self.freeing.handle_discard,
@@ -120,7 +119,7 @@ class ErasureCodingService:
         }
 
     def _fragments_lost(self, op: messages.FragmentsLost) -> messages.YesReply:
-        """Check all encoded versions of a bucket again, because a holder has lost fragments."""
+        """Check all encoded versions of a bucket again, for a holder that lacks something."""
         self._inventory.invalidate()
         self.rebuilding.rescan(op.bucket_id)
         return messages.YesReply()

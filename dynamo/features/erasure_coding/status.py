@@ -43,8 +43,7 @@ class CodingStatusCollector:
         plans = self.plans.list_watched()
         if op.measures:
             await self.rebalance.meter.refresh(plans)
-        is_building = bool(self.rebalance.builder.builds)
-        return CodingReply(tuple(map(self._describe_bucket, plans)), is_building)
+        return CodingReply(tuple(map(self._describe_bucket, plans)), lacks_fragments=False)
 
     def _describe_bucket(self, plan: CodePlan) -> BucketCoding:
         bucket_id = plan.bucket_id

@@ -7,7 +7,6 @@ from collections.abc import Callable
 import attrs
 
 from dynamo.kernel.redundancy.locator import ShardLocator
-from dynamo.kernel.wire.protocol import STORE_EPOCHS
 from dynamo.kernel.wire.redundancy_messages import InspectFiles
 
 TIMEOUT_S = 1.0
@@ -36,19 +35,15 @@ class StoreEpochTracker:
 
     async def refresh(self) -> None:
         """Query the members that have not responded since the last membership change."""
-        protocol = self.locator.view.protocol
         epochs = {}
         if (members := self.list_running()) != self._members:
             self._members = members
             self._unconfirmed = {name for name, _ in members}
-        for name, incarnation in members:
-            if protocol.version_of(name) < STORE_EPOCHS:
-                epochs[name] = str(incarnation)  # Without epochs, any restart may have lost data.
-        if names := sorted(self._unconfirmed - epochs.keys()):
+        if names := sorted(self._unconfirmed):
             replies = await self.locator.query_members(
                 dict.fromkeys(names, InspectFiles()), TIMEOUT_S
             )
-            epochs |= {name: reply.store_epoch for name, reply in replies.items()}
+            epochs = {name: reply.store_epoch for name, reply in replies.items()}
         if members == self._members:
             self._unconfirmed -= epochs.keys()
         if not epochs.items() <= self.by_member.items():

@@ -90,7 +90,7 @@ class CodedCluster(TestCluster):
         self.compare_all()
 
     def forget_evidence(self, *names: str) -> None:
-        """Let nodes lose their evidence of deletes, as release 0.8.0 does in a crash."""
+        """Let nodes lose their evidence of deletes."""
 
         def forget(txn: Any, _: object) -> None:
             for prefix in superseded_contents.list_prefixes(txn):

@@ -20,7 +20,6 @@ from dynamo.kernel.model.record import EMPTY, Record, Version
 from dynamo.kernel.replica.tombstone_responder import ring_id
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records import fragment_rows, record_rows, set_aside, superseded_contents
-from dynamo.kernel.wire.protocol import RELEASE_0_7, RELEASE_0_8, UNKNOWN
 from tests.features.erasure_coding.cluster import CodedCluster, content
 from tests.features.erasure_coding.test_full_cluster import begin_removal
 from tests.support.set_aside import remove_all
@@ -79,11 +78,6 @@ class OneFile(CodedCluster):
     def fill_stores(self) -> None:
         for node in self.up:
             node.engine.free_space = lambda: -1
-
-    def downgrade(self, name: str) -> None:
-        for node in self.up:
-            if node.name != name:
-                node.view.protocol.older[name] = RELEASE_0_8
 
 
 def with_an_orphan(size: int = 3) -> OneFile:
@@ -150,8 +144,6 @@ def test_an_earlier_delete_does_not_free_equal_content_whose_records_are_missing
     cluster.store(body=BODY)
     cluster.lose_records()
     assert (cluster.collect(), len(cluster.list_orphans())) == (3, 1)
-    reply = cluster.ask(cluster.second, messages.FragmentsSetAside((cluster.content,)))
-    assert reply.superseded == (False,)
 
 
 def test_full_stores_keep_the_evidence_and_free_the_fragments():
@@ -471,77 +463,64 @@ def test_a_page_of_a_sweep_is_bounded_by_rows_and_chunks(monkeypatch):
     assert read(b"") == {rows[0]: file, rows[1]: None, rows[2]: file}
 
 
-# Earlier releases.
-
-
-def test_a_purge_by_a_leader_of_0_8_is_evidence_unless_it_is_only_for_leavers():
-    cluster = OneFile()
-    name = cluster.third
+def test_a_purge_is_evidence_on_a_holder_unless_it_is_only_for_leavers():
+    cluster = OneFile(4)
+    leaver, holder, outsider = cluster.ranking("k")[1:]
     contents = (cluster.content,)
-    cluster.downgrade(cluster.leader)
-    begin_round(cluster, name, contents)
     purge = partial(messages.FragmentPurge, cluster.leader, 1, contents)
-    assert cluster.ask(name, purge(is_for_leavers=True)).yes == (False,)
-    cluster.change(cluster.leader, cluster.second)
-    assert cluster.ask(name, purge(is_for_leavers=True)).yes == (True,)
-    assert (cluster.fragments(name), cluster.read_evidence(name)) == ([], None)
-    cluster.ask(name, purge())
-    assert cluster.read_evidence(name) == {}
+    for name in (leaver, holder, outsider):
+        begin_round(cluster, name, contents)
+    assert cluster.ask(leaver, purge(is_for_leavers=True)).yes == (False,)
+    cluster.change(cluster.leader, holder, outsider)
+    assert cluster.ask(leaver, purge(is_for_leavers=True)).yes == (True,)
+    assert (cluster.fragments(leaver), cluster.read_evidence(leaver)) == ([], None)
+    assert [cluster.ask(name, purge()).yes for name in (holder, outsider)] == [(True,)] * 2
+    assert cluster.read_evidence(holder) == cluster.record.context
+    assert cluster.read_evidence(outsider) is None
 
 
-def test_a_member_of_0_8_is_asked_for_its_evidence_and_its_set_aside_files():
+# Stores of releases before 0.9.0.
+
+
+def remove_dots(cluster: OneFile, name: str) -> None:
+    (fragment,) = cluster.fragments(name)
+    row = fragment_rows.row_key(*cluster.content, fragment.k, fragment.index)
+
+    def job(txn, effects):
+        fragment_rows.delete_fragment(txn, effects, row)
+        fragment_rows.put_fragment(txn, effects, row, msgspec.structs.replace(fragment, dots=()))
+
+    cluster.commit(name, job)
+    assert [each.dots for each in cluster.fragments(name)] == [()]
+
+
+def test_a_fragment_without_dots_gets_them_although_its_owners_have_finished_their_scans():
     cluster = OneFile()
-    cluster.downgrade(cluster.third)
-    handlers = cluster.nodes[cluster.third].local.handlers
-    cluster.fill_stores()
-    del handlers[messages.ReadContentStates]
-    cluster.lose_records()
-    assert (cluster.collect(), cluster.list_orphans()) == (3, ())
-    reply = messages.FragmentsSetAsideReply(needed=(True,), superseded=(False,))
-    handlers[messages.FragmentsSetAside] = lambda _: reply
-    state = cluster.run(cluster.freeing.survey.collect([cluster.content]))[cluster.content]
-    assert (state.is_set_aside, state.is_needed, state.is_deleted) == (True, True, False)
-    reply = messages.FragmentsSetAsideReply(needed=(False,), superseded=(True,))
-    assert cluster.collect() == 0
+    remove_dots(cluster, cluster.third)
+    cluster.cut(cluster.leader)
+    cluster.nodes[cluster.third].erasure_coding.rebalance.store_changed()
+    cluster.work("rebalance", at=[cluster.third])
+    cluster.heal(cluster.leader)
+    cluster.work()
+    (fragment,) = cluster.fragments(cluster.third)
+    assert dict(fragment.dots) == cluster.record.context
 
 
-@pytest.mark.parametrize(("version", "fragments"), [(RELEASE_0_7, 2), (UNKNOWN, 3)])
-def test_only_a_member_that_is_known_to_be_too_old_is_not_asked(version, fragments):
-    cluster = OneFile()
-    cluster.nodes[cluster.leader].view.protocol.older[cluster.third] = version
-    for node in cluster.up:
-        del node.local.handlers[messages.FragmentsSetAside]
-    states = cluster.run(cluster.freeing.survey.collect([cluster.content]))
-    assert len(states[cluster.content].fragments) == fragments
-
-
-def test_a_leader_of_0_8_is_told_to_free_only_what_a_holder_knows_to_be_deleted():
-    cluster = OneFile()
-    contents = (cluster.content,)
-    plans = cluster.nodes[cluster.third].erasure_coding.plans
-    report = partial(evidence.list_superseded_for, plans, cluster.leader, contents)
-
-    def is_superseded():
-        reply = cluster.ask(cluster.third, messages.FragmentsSetAside(contents))
-        assert (reply.needed, reply.has_lost_partition) == ((False,), True)
-        return reply.superseded[0]
-
-    assert not is_superseded()
-    cluster.remove()
-    assert cluster.run(report()) == ()
-    cluster.downgrade(cluster.leader)
-    assert (is_superseded(), cluster.run(report())) == (True, contents)
-    assert (cluster.collect(), is_superseded(), cluster.run(report())) == (0, False, ())
-
-
-def test_an_older_owner_that_encodes_the_content_again_withdraws_the_evidence():
-    cluster = OneFile()
-    cluster.remove()
-    terms = cluster.freeing.plans.plan_for(cluster.bucket_id).terms
-    file = messages.CodedFile(*cluster.content[1:])
-    for frees in (False, True):
-        cluster.ask("n1", messages.KeepFragments(cluster.bucket_id, terms, (file,), frees))
-        assert (cluster.read_evidence("n1") is None) == frees
+def test_an_orphan_without_dots_stays_and_causes_one_request_per_scan():
+    cluster = with_an_orphan()
+    handler = Mock(return_value=messages.YesReply())
+    cluster.nodes[cluster.leader].local.handlers[messages.FragmentsLost] = handler
+    rebalance = cluster.nodes[cluster.third].erasure_coding.rebalance
+    for name in cluster.names:
+        remove_dots(cluster, name)
+    (row,) = cluster.nodes[cluster.third].engine.view().keys(fragment_rows.FRAGMENTS, b"")
+    for count in (1, 2):
+        rebalance.store_changed()
+        cluster.work("rebalance", at=[cluster.third])
+        rebalance.schedule_repair(cluster.bucket_id, row)
+        cluster.work("rebalance", at=[cluster.third])
+        assert handler.call_count == count
+    assert (cluster.collect(), len(cluster.list_orphans())) == (3, 1)
 
 
 def test_the_checkpoint_of_0_8_adds_its_evidence_and_withdraws_what_may_be_stale():

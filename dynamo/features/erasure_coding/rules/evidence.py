@@ -25,7 +25,7 @@ class ContentState(msgspec.Struct, frozen=True, array_like=True):
     """The approximate bytes of the fragments on disk."""
 
     dots: dict[str, int] = {}
-    """The versions for which the fragments were stored. Releases before 0.9.0 name none."""
+    """The versions for which the fragments were stored. Empty until an owner's scan adds them."""
 
     evidence: dict[str, int] | None = None
     """A context that covers the deleted versions with this content. None if no delete is known."""
