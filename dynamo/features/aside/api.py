@@ -31,7 +31,6 @@ from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.wire.message import PeerRequest, Reply
-from dynamo.kernel.wire.protocol import ASIDE_RECORDS, ASIDE_RESTORES, UNKNOWN
 from dynamo.ops.cluster.roster import require_running
 from dynamo.rest.json_body import read_json
 from dynamo.rest.object_response import Binary, stream_body
@@ -52,7 +51,7 @@ _HEADERS = [
 ]
 _MEMBER_ERRORS = (
     NoSuchMember,
-    OperationRefused("not_alive", "The member is down. With `members_too_old`, upgrade it."),
+    OperationRefused("not_alive", "The member is down."),
 )
 _NO_FILE = ("no_such_file", "The member has no such set-aside file. List its files again.", 404)
 _CHANGED = ("aside_changed", "More files were set aside since the listing. Look at them first.")
@@ -169,7 +168,7 @@ class AsideApi:
         body = await read_json(request, _AsideRestoreJson)
         file_ids = list(map(_parse_id, body.ids))
         self.kernel.coordinator.replicas.require_joined()
-        member = self._require_member(body.member, ASIDE_RESTORES)
+        member = self._require_member(body.member)
         return json_response(_AsideRestoredJson(await self._restorer.restore(member, file_ids)))
 
     @app.route("/v1/aside/discard", methods=["POST"])
@@ -189,22 +188,16 @@ class AsideApi:
             raise OperationRefused(*_CHANGED)
         return json_response(_DiscardedJson(reply.is_done))
 
-    def _require_member(self, member: str | None, min_protocol: int) -> str:
+    def _require_member(self, member: str | None) -> str:
         """Return the name of a member that can be asked, even if it is evicted or outdated."""
         view = self.kernel.cluster.view
         name = member or view.name
-        if name == view.name:
-            return name
-        require_running(view, name)
-        if UNKNOWN < (protocol := view.protocol.version_of(name)) < min_protocol:
-            reason = f"{name} runs release 0.7.0. Upgrade it, and try again."
-            if protocol < ASIDE_RECORDS:
-                reason = f"{name} runs a release before 0.7.0, which sets no files aside."
-            raise OperationRefused("members_too_old", reason)
+        if name != view.name:
+            require_running(view, name)
         return name
 
     async def _call_member(self, member: str | None, op: PeerRequest[Reply]) -> Reply:
-        name = self._require_member(member, op.since)
+        name = self._require_member(member)
         try:
             return await self.kernel.cluster.view.replica(name).call(op)
         except PeerFault as error:

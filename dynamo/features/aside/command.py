@@ -89,7 +89,7 @@ def restore(session: Session, name: str, prefix: str, yes: bool) -> None:
     The exit status is 0 only if all files were restored or skipped.
     """
     node = _SetAsideFileLister(session, name)
-    if buckets := {file["bucket"] for file in node.list_files(prefix) if file.get("is_purged")}:
+    if buckets := {file["bucket"] for file in node.list_files(prefix) if file["is_purged"]}:
         confirm(
             f"These buckets were purged: {escape_control_chars(render_names(sorted(buckets)))}. "
             "Their files go into the current bucket of the same name, and get its permissions, "
@@ -99,7 +99,7 @@ def restore(session: Session, name: str, prefix: str, yes: bool) -> None:
     counts = Counter(restored=0, superseded=0, failed=0)
     with ProgressBar(session.timing) as bar:
         for member, files in groupby(node.list_files(prefix), itemgetter("member")):
-            with node.record_outage(member, release="0.8.0"):
+            with node.record_outage(member):
                 for state in _restore_files(session, node.client, member, files):
                     counts[state] += 1
                     bar.show(f"Restored {format_count(counts['restored'], 'file')}.")
@@ -215,14 +215,10 @@ class _SetAsideFileLister:
                             yield {"member": member, **file}
 
     @contextmanager
-    def record_outage(self, member: str, release: str = "0.7.0") -> Iterator[None]:
+    def record_outage(self, member: str) -> Iterator[None]:
         try:
             yield
         except Failure as failure:
-            if failure.code == "no_such_route":
-                raise Failure(
-                    f"This node runs a release before {release}. Use another one."
-                ) from None
             if failure.code not in ("not_alive", "not_ready"):
                 raise
             self._outages[member] = (

@@ -4,7 +4,6 @@ import msgspec
 
 from dynamo.kernel.storage.records.set_aside import SetAsideFile
 from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
-from dynamo.kernel.wire.protocol import ASIDE_RECORDS, ASIDE_RESTORES
 
 ASIDES = RequestLane(2)
 
@@ -54,7 +53,6 @@ class AsideList(PeerRequest[AsideListReply], frozen=True, tag=211):
     """Ask for the files from the id `start` on."""
 
     lane = ASIDES
-    since = ASIDE_RECORDS
     reaches_outdated = True
 
     start: bytes
@@ -68,7 +66,6 @@ class AsideRead(PeerRequest[AsideReadReply], frozen=True, tag=212):
     """Ask for a file with its inline body or chunk list."""
 
     lane = ASIDES
-    since = ASIDE_RECORDS
     reaches_outdated = True
 
     id: bytes
@@ -83,7 +80,6 @@ class AsideDiscard(PeerRequest[AsideDiscardReply], frozen=True, tag=213):
     """Ask to delete files for about a second, unless one was added since the listing `stamp`."""
 
     lane = ASIDES
-    since = ASIDE_RECORDS
     reaches_outdated = True
 
     stamp: str
@@ -97,7 +93,6 @@ class AsideResolve(PeerRequest[AsideResolveReply], frozen=True, tag=246):
     """Ask to delete a file that was restored, or else to mark it as superseded."""
 
     lane = ASIDES
-    since = ASIDE_RESTORES
     reaches_outdated = True
 
     id: bytes

@@ -36,11 +36,14 @@ from dynamo.kernel.storage.records.chunk_references import require_chunks
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import load_owned
 from dynamo.kernel.storage.records.record_store import RecordStore
+from dynamo.kernel.storage.state.store_format import raise_format_version
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
-from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
 
 BALLOTS = b"ballots"
 """The `meta` row that stores an upper bound on this node's promised ballots."""
+
+FORMAT = 4
+"""The store format of a member that has voted."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -106,7 +109,6 @@ class Acceptor:
 
     async def _wait_until_ready(self, record_id: RecordId, ballot: int) -> None:
         """Wait until this node can vote on a ballot. Raise `NotReady` if it must not vote."""
-        await self.view.protocol.raise_min_version(CONDITIONAL_WRITES)
         await self._raise_ballot_bound(ballot)
         await self.records.wait_until_loaded(*record_id)
         if not self.view.joined:
@@ -120,6 +122,7 @@ class Acceptor:
             return
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
+            raise_format_version(txn, FORMAT)
             # Jobs run in order, and so the highest bound is the last one written.
             write_fact(txn, BALLOTS, bound.to_bytes(8))
 

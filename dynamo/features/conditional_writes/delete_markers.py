@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from dynamo.features.conditional_writes.rules.proposals import position_after
 from dynamo.features.versioning.rules.file_versions import (
-    SALT_MAX,
     FileVersion,
     make_delete_marker,
     version_id_after,
@@ -20,8 +19,7 @@ from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.dates import latest_dating, with_current_date
 from dynamo.kernel.model.formats.authors import with_author
-from dynamo.kernel.model.formats.versions import NULL, make_version_id
-from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
+from dynamo.kernel.model.formats.versions import NULL
 
 
 async def add_marker_after(
@@ -42,10 +40,7 @@ async def add_marker_after(
     """
     stamp = max(file.stamp, file.version.stamp) + 1
     # The marker must not hide a conditional write that directly follows the version.
-    has_conditional_writes = coordinator.view.protocol.oldest >= CONDITIONAL_WRITES
-    marker_id = (
-        version_id_after(file) if has_conditional_writes else make_version_id(stamp, SALT_MAX)
-    )
+    marker_id = version_id_after(file)
     draft = with_history(make_delete_marker(write_id or marker_id.encode()), file)
     draft = with_author(draft, author)
     draft = replace(draft, meta={**draft.meta, **meta})
@@ -53,7 +48,7 @@ async def add_marker_after(
         read_result = await coordinator.get(bucket.name, file.key, options=STRICT, version_id=NULL)
         if any(version.stamp >= stamp for version in read_result.record.versions):
             return False
-        position = position_after(read_result.record, file) if has_conditional_writes else None
+        position = position_after(read_result.record, file)
         draft = replace(draft, stamp=stamp, follows=position)
         draft = with_current_date(draft, coordinator.wall_ms(), latest_dating([file.version]))
     else:

@@ -5,7 +5,6 @@ from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.size_limits import estimate_record_size
 from dynamo.kernel.wire.message import VOTES, WRITES, PeerReply, PeerRequest, RequestLane
-from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
 
 PROMISES = RequestLane(2)
 
@@ -36,7 +35,6 @@ class Prepare(PeerRequest[Promised | Outbid], frozen=True, tag=60):
     """Ask an owner to promise that it accepts no proposal for a file with a lower ballot."""
 
     lane = PROMISES
-    since = CONDITIONAL_WRITES
     is_foreground = needs_same_ring = True
 
     bucket_id: bytes
@@ -52,7 +50,6 @@ class Accept(PeerRequest[Accepted | Outbid], frozen=True, tag=61):
     """Ask an owner to store a proposal in place of the last one for the file."""
 
     lane = WRITES
-    since = CONDITIONAL_WRITES
     is_foreground = needs_same_ring = is_fenced = True
 
     proposal: Proposal
@@ -79,7 +76,6 @@ class TakeOver(PeerRequest[ProposalsReply], frozen=True, tag=62):
     """Ask a member to promise a ballot for all files, and to send its proposals."""
 
     lane = VOTES
-    since = CONDITIONAL_WRITES
 
     ballot: int
     """The ballot to promise, or 0 to only query the member's highest promised ballot."""

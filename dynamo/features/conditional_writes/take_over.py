@@ -18,7 +18,6 @@ from dynamo.errors import (
     DynamoError,
     MissingChunks,
     NoSuchBucket,
-    PeerRefused,
     PeerUnreachable,
 )
 from dynamo.features.conditional_writes.acceptor import Acceptor
@@ -82,7 +81,7 @@ class ProposalTakeOver:
                 failures[name] = PeerUnreachable(
                     name, f"did not respond within {QUERY_TIMEOUT_S:g} s"
                 )
-            elif not isinstance(error, PeerRefused):  # Releases without Paxos refuse the request.
+            else:
                 failures[name] = error
         return highest_ballots, failures
 

@@ -9,7 +9,6 @@ docs/internals/features/conditional-writes.md for why this is linearizable.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
 from typing import TypeVar
 
 import attrs
@@ -21,7 +20,6 @@ from dynamo.errors import (
     NoSuchFile,
     NotReady,
     PreconditionFailed,
-    StorageFault,
     UnsupportedFeature,
 )
 from dynamo.features.conditional_writes.key_locks import KeyLocks
@@ -51,7 +49,6 @@ from dynamo.kernel.model.formats.proposals import ACTOR, Proposal
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import (
     REPLACED_IF_DECIDED_MAX,
-    REPLACED_MAX,
     Context,
     Record,
     RecordId,
@@ -59,7 +56,6 @@ from dynamo.kernel.model.record import (
     make_draft,
 )
 from dynamo.kernel.quorum.counting import majority
-from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, LONG_WRITE_HISTORY
 from dynamo.text.bucket_kinds import advise_conversion
 
 RETRY_WINDOW_MS = 60_000
@@ -107,8 +103,7 @@ class ConditionalWriter:
 
     def is_supported(self, bucket: Bucket, condition: Condition | None = None) -> bool:
         """Return True if writes to this bucket can have any condition, or at least this one."""
-        quorum = self._write_quorum(bucket, STRICT, condition)
-        return quorum.is_exact and self.replicas.view.protocol.all_support(CONDITIONAL_WRITES)
+        return self._write_quorum(bucket, STRICT, condition).is_exact
 
     async def check(self, request: ConditionalRequest, *, is_large: bool) -> None:
         """Validate a write before reading its body. For a large body, test the condition too.
@@ -120,13 +115,6 @@ class ConditionalWriter:
             raise UnsupportedFeature(
                 "Conditional writes need a bucket with conflicts: latest and quorum: strict, and "
                 f"w of at least a majority of replicas. {self._advise(bucket)}"
-            )
-        protocol = self.replicas.view.protocol
-        if not protocol.all_support(CONDITIONAL_WRITES):
-            outdated_members = ", ".join(protocol.members_before(CONDITIONAL_WRITES))
-            raise UnsupportedFeature(
-                "Conditional writes need release 0.2 or later on all nodes. "
-                f"Upgrade {outdated_members}."
             )
         if is_large:
             await self._precheck_condition(request, bucket, quorum)
@@ -151,8 +139,6 @@ class ConditionalWriter:
         record_id = (bucket.bucket_id, request.key.encode())
         deadline = replicas.clock.seconds() + quorum.timeout
         deadline += allow_for_counting_s(() if draft is None else (draft,))
-        with suppress(StorageFault):  # The acceptors store it too, so this disk may be full.
-            await replicas.view.protocol.raise_min_version(CONDITIONAL_WRITES)
         async with self._locks.lock_for(record_id):
             require_client(request.client_left)
             if replicas.clock.seconds() < deadline and self._condition_fails_locally(
@@ -237,11 +223,6 @@ class ConditionalWriter:
             return attrs.evolve(quorum, w=max(quorum.w, majority(quorum.n)), is_exact=True)
         return quorum
 
-    def _write_id_limit(self) -> int:
-        """Return how many overwritten write ids per file all members retain for deduplication."""
-        is_upgraded = self.replicas.view.protocol.all_support(LONG_WRITE_HISTORY)
-        return REPLACED_IF_DECIDED_MAX if is_upgraded else REPLACED_MAX
-
     async def _evaluate_condition(self, pending: _PendingWrite, round_: PaxosRound) -> WriteResult:
         """Evaluate the condition and finish the request, after a successful prepare phase."""
         request = pending.request
@@ -257,7 +238,7 @@ class ConditionalWriter:
             raise _refusal_error(refusal, bucket, request)
         may_have_proposal = pending.may_have_proposal
         if may_have_proposal and record.may_have_forgotten(
-            pending.start_stamp, self._write_id_limit()
+            pending.start_stamp, REPLACED_IF_DECIDED_MAX
         ):
             raise NotReady(
                 "The outcome of this request is unknown, because the file has been overwritten "

@@ -88,7 +88,7 @@ class SealingKeyring:
             content = BucketProperties(entry=self._wrap(self.random_bytes(SEALING_KEY_BYTES)))
             name = f"{SEALING}/{self.random_bytes(ID_BYTES).hex()}"
             await self.buckets.create_or_update(name, content, change=False)
-            # Earlier releases read only this entry.
+            # This name sorts first, so concurrent creators agree on the active key.
             with suppress(BucketExists):
                 await self.buckets.create_or_update(SEALING, content, change=False)
         return self.list_keys()[0]

@@ -63,7 +63,6 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import PermissionGuard
 from dynamo.kernel.model.formats.versions import NULL, has_versions, record_key
 from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES, Version
-from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
 from dynamo.rest.parameters import read_idempotent_attempt
 
 _OPTIONS = RequestOptions(quorum="strict", r="quorum")
@@ -280,10 +279,6 @@ class Move:
         sorter = VersionSorter(latest_null=max_null_stamp(properties))
         files = sorter.add(record_key(self.key, read_result.version_id), read_result.record)
         (file,) = files + sorter.finish()
-        protocol = self.coordinator.view.protocol
-        if protocol.all_support(CONDITIONAL_WRITES):
-            # Otherwise the marker could hide the cluster's first conditional write.
-            await protocol.raise_min_version(CONDITIONAL_WRITES)
         return await add_marker_after(
             self.coordinator,
             read_result.bucket,

@@ -52,7 +52,6 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, RequestOptions, Upload
 from dynamo.kernel.model.formats.upload_names import parse_marker_key
 from dynamo.kernel.model.names import decode_bucket, decode_key
-from dynamo.kernel.wire.protocol import CONTINUED_PUTS, REST_UPLOADS
 from dynamo.rest.conditional_requests import parse_write_precondition
 from dynamo.rest.contexts import read_context
 from dynamo.rest.digests import read_digest_claims
@@ -123,10 +122,10 @@ class _UploadLimits(msgspec.Struct):
 
     max_parts: int
     multipart: bool
-    """True if all members serve multipart uploads under `/v1`."""
+    """Always true: all members serve multipart uploads under `/v1`."""
 
     continues_puts: bool
-    """True if all members honor `Prefer: multipart` in the PUT of a file."""
+    """Always true: all members honor `Prefer: multipart` in the PUT of a file."""
 
 
 class _NewUpload(msgspec.Struct):
@@ -205,15 +204,14 @@ class UploadsApi:
             # The list of parts takes one chunk.
             chunked_bytes = FILE_BYTES_MAX if has_large_chunks else BODY_BYTES_MAX - CHUNK_BYTES
             file_bytes = max(request_bytes, min(PARTS_MAX * request_bytes, chunked_bytes))
-        protocol = self.coordinator.view.protocol
         return json_response(
             _UploadLimits(
                 request_bytes,
                 file_bytes,
                 PART_BYTES_MIN,
                 PARTS_MAX,
-                multipart=protocol.all_support(REST_UPLOADS),
-                continues_puts=protocol.all_support(CONTINUED_PUTS),
+                multipart=True,
+                continues_puts=True,
             )
         )
 

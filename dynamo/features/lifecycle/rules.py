@@ -80,15 +80,15 @@ class LifecycleRule(msgspec.Struct, frozen=True, omit_defaults=True):
     """Days for which a version is kept after a newer one was written."""
 
     noncurrent_kept: int | None = None
-    """Noncurrent versions retained regardless of age. Earlier releases could store this without
-    `noncurrent_days`, in which case nothing expires."""
+    """Noncurrent versions retained regardless of age. If a stored rule has this without
+    `noncurrent_days`, nothing expires."""
 
     abort_days: int | None = None
     """Days after initiation at which an incomplete multipart upload is aborted."""
 
     is_count_only: bool = False
     """True if the client sent only `noncurrent_kept`, as MinIO allows. `noncurrent_days` is then 1,
-    the minimum on which restores rely. Earlier releases ignore this field, and act the same."""
+    the minimum on which restores rely."""
 
 
 decode_cached = ParseCache(msgspec.json.Decoder(tuple[LifecycleRule, ...]).decode)

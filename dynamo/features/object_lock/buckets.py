@@ -53,7 +53,7 @@ class LockedBucketGuard:
                     retention = candidate
         notes = draft.notes
         if earlier_config:
-            # The marker of a multipart upload keeps both, since an older node may complete it.
+            # The marker of a multipart upload keeps both, because its completion is a later stage.
             outdated = (RETENTION, EARLIER_CONFIG) if is_file else (RETENTION,)
             notes = tuple([note for note in notes if note.name not in outdated])
         if retention is not None:

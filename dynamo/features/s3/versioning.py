@@ -31,9 +31,9 @@ from dynamo.features.s3.xml import (
     xml_response,
 )
 from dynamo.features.versioning.listing import VersionPage, list_file_versions
+from dynamo.features.versioning.old_formats import VersionMarker, format_marker, list_dates
 from dynamo.features.versioning.origin_ids import resolve_version_id
 from dynamo.features.versioning.rules.file_versions import FileVersion, versioning_of
-from dynamo.features.versioning.rules.listed_dates import VersionMarker, format_marker, list_dates
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import BucketProperties

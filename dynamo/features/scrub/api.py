@@ -28,7 +28,6 @@ from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.redundancy.rules.shards import FileState
 from dynamo.kernel.replica.read_dependencies import may_be_up
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
-from dynamo.kernel.wire.protocol import ON_DEMAND_SCRUBS, UNKNOWN
 from dynamo.kernel.wire.redundancy_messages import FileRef
 from dynamo.ops.cluster.roster import describe_obstacle, require_running
 from dynamo.rest.json_body import read_json
@@ -43,9 +42,7 @@ PARAMETERS: ParameterTypes = {
     "bucket": documented(str, "The only bucket to verify."),
     "cursor": documented(str, "The `cursor` of the last response."),
 }
-_MEMBER_UNAVAILABLE = OperationRefused(
-    "not_alive", "The member is down. With `members_too_old`, upgrade it."
-)
+_MEMBER_UNAVAILABLE = OperationRefused("not_alive", "The member is down.")
 
 
 class _DamagedFile(msgspec.Struct):
@@ -158,8 +155,6 @@ class ScrubApi:
         require_running(view, name)
         if not may_be_up(view, name):
             raise OperationRefused("not_alive", describe_obstacle(view, name) or f"{name} is down.")
-        if UNKNOWN < view.protocol.version_of(name) < ON_DEMAND_SCRUBS:
-            raise OperationRefused("members_too_old", f"{name} needs release 0.5.0 or later.")
 
 
 def _file_json(bucket: str, file: FileRef, fault: str) -> _DamagedFile:

@@ -126,8 +126,6 @@ class _ScrubRun:
                 with self._lock:
                     self._add_slice(member, response.json())
         except Failure as failure:
-            if failure.code == "no_such_route":
-                raise Failure("This node cannot scrub on request. Upgrade it first.") from None
             if failure.exit_code in (EXIT_DENIED, EXIT_USAGE) or failure.code == "no_such_bucket":
                 raise
             self._unverified[member] = failure.message

@@ -3,7 +3,6 @@
 import msgspec
 
 from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
-from dynamo.kernel.wire.protocol import ON_DEMAND_SCRUBS
 from dynamo.kernel.wire.redundancy_messages import FileRef
 
 SCRUBS = RequestLane(2)
@@ -42,7 +41,6 @@ class ScrubSlice(PeerRequest[SliceReply], frozen=True, tag=142):
     """Ask the peer to verify its disk for about a second."""
 
     lane = SCRUBS
-    since = ON_DEMAND_SCRUBS
 
     cursor: ScrubCursor
     bucket_id: bytes = b""

@@ -7,7 +7,6 @@ from typing import Annotated
 import attrs
 import msgspec
 
-from dynamo.errors import OperationRefused
 from dynamo.features.snapshots.service import SnapshotHoldService
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
@@ -51,7 +50,6 @@ class SnapshotHoldApi:
         balancing="once",
         body=_SnapshotHoldRequest,
         responses={200: _ConfirmedHold},
-        errors=[OperationRefused("older_members", "A node runs a release before 0.8.0.")],
     )
     async def hold_for_snapshots(self, request: Request) -> HttpResponse:
         """Keep all data in place, so that snapshots of the nodes may be minutes apart."""

@@ -6,9 +6,10 @@ import click
 
 from dynamo.cli_support.option_types import PROTECTION
 from dynamo.cli_support.session import Session, with_cluster
-from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
-from dynamo.client.node_client import NodeAnswer
+from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.text.phrases import render_local_time, render_names
+
+_ROUTE = "/v1/snapshot/hold"
 
 
 @click.group()
@@ -29,7 +30,9 @@ def hold(session: Session, duration: int) -> None:
     Clients are served as usual. Take the snapshots only if the exit status is 0, which means that
     all running nodes have confirmed the hold.
     """
-    response = _request_hold(session, "PUT", {"seconds": duration})
+    response = session.client().request("PUT", _ROUTE, body={"seconds": duration}, accept=(400,))
+    if response.status == 400:
+        raise Failure("A hold lasts from a second to a day. Repeat it to extend it.", EXIT_USAGE)
     until = render_local_time(response.json()["until"], session.timing.wall())
     message = f"All data stays in place until {until}. Take the snapshots before then."
     if down_members := response.json()["down"]:
@@ -43,22 +46,10 @@ def hold(session: Session, duration: int) -> None:
 @with_cluster
 def release(session: Session) -> None:
     """End the hold early. The exit status is 1 if it has already ended."""
-    response = _request_hold(session, "DELETE", None)
+    response = session.client().request("DELETE", _ROUTE)
     if not response.json()["was_active"]:
         raise Failure(
             "There is no hold. If it ended before the last snapshot, run `dynamo snapshot hold` "
             "with a longer time, and take all snapshots again."
         )
     session.report_result(response, "The hold has ended.")
-
-
-def _request_hold(session: Session, method: str, body: dict[str, int] | None) -> NodeAnswer:
-    response = session.client().request(method, "/v1/snapshot/hold", body=body, accept=(400, 404))
-    if response.status == 404:
-        raise Failure(
-            "This node runs a release without holds. Stop all nodes while you take the snapshots.",
-            EXIT_NOT_FOUND,
-        )
-    if response.status == 400:
-        raise Failure("A hold lasts from a second to a day. Repeat it to extend it.", EXIT_USAGE)
-    return response

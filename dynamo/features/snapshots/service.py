@@ -6,14 +6,12 @@ from collections.abc import Iterator
 
 import attrs
 
-from dynamo.errors import NotReady, OperationRefused
+from dynamo.errors import NotReady
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.background.snapshot_hold import HOLD_ENTRY, decode_hold, encode_hold
-from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.wire.peer_messages import BucketMerge, BucketRead
-from dynamo.kernel.wire.protocol import RELEASE_0_12, SNAPSHOT_HOLDS
 from dynamo.ops.health.messages import HealthRead
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.phrases import format_names, format_seconds
@@ -21,7 +19,7 @@ from dynamo.text.phrases import format_names, format_seconds
 CONFIRM_TIMEOUT_S = 4.0
 
 IN_SPARE_PROBLEM = ("compaction_pending", "warn")
-"""How every release with a spare directory reports that its database is there."""
+"""How a member reports that its database is in a spare directory."""
 
 
 @attrs.frozen
@@ -38,7 +36,6 @@ class SnapshotHoldService:
         """
         coordinator = self._kernel.coordinator
         coordinator.replicas.require_joined()
-        self._require_release()
         hold = self._kernel.background.snapshot_hold
         until_ms = coordinator.wall_ms() + 1000 * seconds
         properties = encode_hold(until_ms)
@@ -81,16 +78,6 @@ class SnapshotHoldService:
         peers = (p for p in view.peers.by_name.values() if p.is_running and not p.is_outdated)
         return [view.name, *filter(view.layout.may_hold_data, (p.member.name for p in peers))]
 
-    def _require_release(self) -> None:
-        protocol = self._kernel.cluster.view.protocol
-        if not protocol.all_support(SNAPSHOT_HOLDS):
-            hosts = format_names(hosts_of(protocol.members_before(SNAPSHOT_HOLDS)))
-            raise OperationRefused(
-                "older_members",
-                f"A hold needs release 0.8.0 or later on {hosts}. Upgrade first, or stop all nodes "
-                "while you take the snapshots.",
-            )
-
     async def _confirm(self, until_ms: int) -> int:
         """Send the hold to all running members, and return the earliest end that one has stored."""
         view = self._kernel.cluster.view
@@ -111,7 +98,7 @@ class SnapshotHoldService:
     async def _require_databases_home(self) -> None:
         """Raise `NotReady` if a database is in a spare directory, which a snapshot lacks."""
         view = self._kernel.cluster.view
-        names = [n for n in self._list_running() if view.protocol.version_of(n) >= RELEASE_0_12]
+        names = self._list_running()
         clock = self._kernel.env.reactor
         replies, _ = await query_members(view, clock, names, HealthRead(), CONFIRM_TIMEOUT_S)
         for reply in replies.values():

@@ -10,6 +10,7 @@ the record keys of versions (`dynamo.kernel.model.formats.versions`).
     listing          paginated listings of all versions
     version_changes  metadata updates and permanent deletion; a client's is in `version_deletion`
     sibling_deletion deletes one sibling, and keeps the others
+    old_formats      lists backdated versions in the order of their writes
     api, command     the REST routes, and `dynamo versions`
     counter          file and byte counts, with `version_counts`, `deleted_runs`, `restored_bytes`
 """

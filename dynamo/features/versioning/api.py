@@ -10,9 +10,9 @@ import msgspec
 
 from dynamo.errors import BadRequest, NoSuchFile
 from dynamo.features.versioning.listing import list_file_versions
+from dynamo.features.versioning.old_formats import VersionMarker, format_marker, list_dates
 from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.features.versioning.rules.history import written_ms
-from dynamo.features.versioning.rules.listed_dates import VersionMarker, format_marker, list_dates
 from dynamo.features.versioning.rules.states import Versioning, versioning_state
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request

@@ -114,14 +114,14 @@ def _format_row(version: Mapping[str, Any], now: float, shares_second: bool) -> 
         modified_at = re.sub(r":\d\d:\d\d", rf"\g<0>{version['modified'][19:23]}", modified_at)
     state = "deleted" if version["deleted"] else "current" if version["latest"] else "old"
     size_label = MISSING if version["size"] is None else render_size(version["size"])
-    return version["id"], modified_at, size_label, state, format_author(version.get("author"))
+    return version["id"], modified_at, size_label, state, format_author(version["author"])
 
 
 def _print_deleted(folder: StoredPath, pages: list[Any], now: float) -> None:
     rows = [(name, "", "") for page in pages for name in page["prefixes"]]
     for file in (file for page in pages for file in page["objects"]):
         deleted_at = render_local_time(file["deleted"], now, with_seconds=True)
-        rows.append((file["key"], deleted_at, format_author(file.get("author"))))
+        rows.append((file["key"], deleted_at, format_author(file["author"])))
     if rows:
         full_rows = [(f"{folder.bucket}/{key}", *columns) for key, *columns in rows]
         print_table(("NAME", "DELETED", "BY"), full_rows)

@@ -94,7 +94,7 @@ class VersionCounter:
             if file_count if count is None else count.passed is not None:
                 scans.append((bucket_id, False))
             elif count and count.passed_records != file_count and bucket_id not in self._rescanned:
-                # An earlier release has used the store, or records were lost.
+                # Records were written without being counted, or were lost.
                 self._rescanned.add(bucket_id)
                 scans.append((bucket_id, True))
         return scans

@@ -47,7 +47,6 @@ from dynamo.kernel.model.formats.versions import (
     record_key,
 )
 from dynamo.kernel.model.record import EMPTY, Record, Version
-from dynamo.kernel.wire.protocol import REST_VERSION_IDS
 
 
 @attrs.frozen
@@ -69,7 +68,7 @@ class VersionedFiles:
             make_delete_marker(replicas.write_id(attempt)), request.author
         )
         is_enabled = versioning_of(bucket.properties) == "Enabled"
-        if is_enabled and replicas.view.protocol.all_support(REST_VERSION_IDS):
+        if is_enabled:
             draft = replace(draft, meta={**draft.meta, PRIVATE_DOT: ""})
         attempts = list[AttemptRecord]()
         if attempt is not None and is_enabled:

@@ -55,8 +55,7 @@ def test_a_file_can_be_read_later_if_its_sealing_key_has_not_arrived_yet() -> No
         other.content_key(file)
 
 
-def test_nodes_of_an_earlier_release_can_decrypt_secrets_during_an_upgrade() -> None:
-    """They know only one sealing key, which has a fixed name."""
+def test_the_active_sealing_key_has_a_fixed_name() -> None:
     cluster = TestCluster()
     keys = keys_of(cluster.nodes["n1"].coordinator.buckets, ["a secret"])
     made = [cluster.run(keys.make(name, None, create_buckets=False)) for name in ("a", "b")]

@@ -6,7 +6,6 @@ import pytest
 
 from dynamo.features.versioning import service
 from dynamo.kernel.coordinator.requests import STRICT
-from dynamo.kernel.wire.protocol import SPEAKS
 from tests.features.access.policies import allow, document
 from tests.features.file_operations.store import (
     Rest,
@@ -43,7 +42,7 @@ def test_an_id_from_before_versioning_never_selects_newer_content(store, before,
 def test_the_id_that_an_earlier_release_gave_still_reads_the_current_file(store, monkeypatch):
     bucket = store.add_bucket("versioned")
     with monkeypatch.context() as patches:
-        patches.setattr(service, "REST_VERSION_IDS", SPEAKS[1] + 1)
+        patches.setattr(service, "PRIVATE_DOT", "::unknown")  # Stores versions without the mark.
         bucket.put("a", b"old")
         bucket.put("a", b"current")
     read = store.cluster.nodes["n1"].coordinator.get(bucket.name, "a", options=STRICT)

@@ -101,7 +101,7 @@ def test_an_upload_keeps_the_retention_that_its_client_chose(records) -> None:
     assert records.read_lock() == ("GOVERNANCE", 2)
 
 
-def test_an_older_node_finds_a_retention_in_the_upload(records) -> None:
+def test_an_upload_has_the_default_retention_from_its_start(records) -> None:
     records.set_default("COMPLIANCE 1")
     name = UploadName(records.name, "a", records.begin_upload())
     marker = records.node.cluster.run(find_upload(records.coordinator, name)).version

@@ -6,7 +6,6 @@ import pytest
 
 from dynamo.kernel.background.snapshot_hold import SnapshotHold
 from dynamo.kernel.membership.layout.progress import LayoutProgress
-from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
 from dynamo.runtime.locks import Semaphore
 from dynamo.sim.clients.http_client import request_bytes
 from tests.support.operated_fleet import OperatedFleet, make_content, make_paths
@@ -183,7 +182,7 @@ def test_a_hold_is_bounded_never_shortened_and_expires():
 
 
 @pytest.mark.long
-def test_the_command_fails_unless_every_running_member_has_stored_the_hold(monkeypatch):
+def test_the_command_fails_unless_every_running_member_has_stored_the_hold():
     cluster = SnapshotFleet()
     drive = cluster.world.hosts["n4"].drive
     drive.full = True
@@ -191,10 +190,6 @@ def test_the_command_fails_unless_every_running_member_has_stored_the_hold(monke
     result = cluster.dynamo("snapshot hold 10m", "n1")
     assert result.exit_code
     assert "n4 did not confirm" in result.output
-    monkeypatch.setattr(ProtocolVersionTracker, "all_support", lambda _, version: version < 9)
-    result = cluster.dynamo("snapshot hold 10m", "n1")
-    assert result.exit_code
-    assert "needs release 0.8.0" in result.output
 
 
 @pytest.mark.long

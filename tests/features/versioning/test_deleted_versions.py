@@ -19,7 +19,6 @@ from dynamo.kernel.model.record import EMPTY, Record, make_draft
 from dynamo.kernel.replica.dead_range_search import FILE_RECORDS_MAX
 from dynamo.kernel.storage.records import record_jobs
 from dynamo.kernel.wire.peer_messages import FindDeadRange, Scan
-from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from tests.kernel.coordinator.test_folders import store
 from tests.support.cluster import TestCluster
 from tests.support.versioned_bucket import STRICT, VersionedBucket
@@ -133,14 +132,6 @@ def test_a_silent_owner_is_asked_once(reads_by_name):
     bucket.cluster.sent.clear()
     read(bucket)
     assert 0 < count_sent(bucket, FindDeadRange) <= 2
-
-
-def test_an_older_member_is_not_asked(monkeypatch):
-    bucket = make_bucket(20)
-    protocol = bucket.cluster.nodes["n1"].coordinator.replicas.view.protocol
-    monkeypatch.setattr(type(protocol), "version_of", lambda *_: REDUNDANCY_REPORTS)
-    read(bucket)
-    assert not count_sent(bucket, FindDeadRange)
 
 
 def test_counting_a_change_reads_few_deleted_versions(monkeypatch):

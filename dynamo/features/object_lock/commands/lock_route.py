@@ -45,13 +45,7 @@ class LockRoute(NamedTuple):
         except Failure as failure:
             if failure.code == "no_such_file" and self.version_id is None:
                 failure.add_advice(_FOLDER_ADVICE)
-            if failure.code != "no_such_route":
-                raise
-            raise Failure(
-                "This node's release has locks only in its S3 API. Upgrade it, or use an S3 "
-                "client.",
-                ends_all=True,
-            ) from None
+            raise
 
     def read_state(self) -> dict[str, Any]:
         """Return the version's id and lock, or {} if the key may only set the lock."""

@@ -3,7 +3,7 @@
 An incomplete upload is stored in hidden records:
 
     KEY \\0 part/UPLOAD/NUMBER     the content of a part, always in chunks
-    KEY \\0 list/UPLOAD            a tombstone with receipts; up to release 0.4.0, the part list
+    KEY \\0 list/UPLOAD            a tombstone with receipts, or a part list (`old_formats`)
     KEY \\0 list/UPLOAD/ETAG/ID    the claim of a completion in progress (`outcome`)
     \\0 upload/KEY \\0 UPLOAD       the upload marker, with the object's headers
 

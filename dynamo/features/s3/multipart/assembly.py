@@ -53,7 +53,6 @@ from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
 from dynamo.kernel.model.formats.parts import PARTS_META, Part, encode_parts
 from dynamo.kernel.model.formats.upload_names import UPLOAD_META
 from dynamo.kernel.model.record import Context, Version, make_draft
-from dynamo.kernel.wire.protocol import COMPLETION_CLAIMS
 from dynamo.rest.parameters import read_idempotent_attempt
 from dynamo.rest.permissions import permissions_of
 from dynamo.runtime.outcomes import gather_in_batches, gather_results
@@ -256,9 +255,7 @@ async def abort_upload(coordinator: Coordinator, name: UploadName, attempt: Atte
             await outcome.store_receipt(attempt)
     if not await run_shielded(outcome.abort()):
         raise NoSuchUpload
-    # Older nodes complete an upload without a claim, and receipts expire.
-    is_confirmed = is_pending and coordinator.view.protocol.all_support(COMPLETION_CLAIMS)
-    if not is_confirmed and await find_completed_object(coordinator, name):
+    if not is_pending and await find_completed_object(coordinator, name):  # Receipts expire.
         raise NoSuchUpload
 
 

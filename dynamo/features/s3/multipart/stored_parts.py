@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Container, Mapping
 import attrs
 from blake3 import blake3
 
+from dynamo.features.old_formats.part_lists import find_part_list
 from dynamo.features.s3.multipart.errors import NoSuchUpload
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
 from dynamo.kernel.coordinator.client_disconnects import run_shielded
@@ -19,7 +20,6 @@ from dynamo.kernel.model.formats.upload_names import (
     parse_marker_key,
     part_key,
     parts_prefix,
-    receipts_key,
 )
 from dynamo.kernel.model.record import Version
 from dynamo.runtime.outcomes import gather_in_batches, gather_results
@@ -161,15 +161,12 @@ async def delete_parts(
 
 
 async def find_part_keys(coordinator: Coordinator, name: UploadName) -> dict[str, int]:
-    """Return the sizes of an upload's parts by key, with the part list of an older release."""
+    """Return the sizes of an upload's parts by key, with any stored part list."""
 
     async def list_part_keys() -> dict[str, int]:
         return {part.key: part.size for part in await find_parts(coordinator, name)}
 
-    async def find_list_key() -> dict[str, int]:
-        key = receipts_key(name.key, name.id)
-        read_result = await coordinator.get(name.bucket, key, options=STRICT)
-        return {read_result.key: 0} if read_result.record.siblings() else {}
-
-    part_sizes, list_size = await gather_results([list_part_keys(), find_list_key()])
+    part_sizes, list_size = await gather_results(
+        [list_part_keys(), find_part_list(coordinator, name.bucket, name.key, name.id)]
+    )
     return part_sizes | list_size
