@@ -15,6 +15,7 @@ from typing import TypeVar
 from dynamo.errors import Corrupt
 from dynamo.kernel.storage.disk.changed_rows import ChangedKeys
 from dynamo.kernel.storage.disk.engine import TABLES, Engine, View, Write
+from dynamo.kernel.storage.facts import INODE_KEY
 from dynamo.kernel.storage.row_codec import (
     APART_FORMAT,
     BROKEN_FORMAT,
@@ -23,7 +24,6 @@ from dynamo.kernel.storage.row_codec import (
     ROW_FORMAT,
     RowSeal,
 )
-from dynamo.kernel.storage.state.node_state import INODE_KEY
 
 BATCH_BYTES = 2 << 20
 ROW_COST_BYTES = 512

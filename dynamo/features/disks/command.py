@@ -195,12 +195,8 @@ def _client_of(session: Session, name: str) -> NodeClient:
 
 def _send_change(client: NodeClient, change: Json) -> NodeAnswer:
     response = client.request(
-        "POST", "/v1/disks", body=change, repeat=change["dry_run"], accept=(404, 409)
+        "POST", "/v1/disks", body=change, repeat=change["dry_run"], accept=(409,)
     )
-    if response.status == 404:
-        raise Failure(
-            f"{escape_control_chars(change['node'])} runs a release without disks. Upgrade it."
-        )
     if response.status == 409:
         failure = client.make_failure(response)
         failure.message = re.sub(r'send \{"(\w+)": true\}', _field_to_cli_option, failure.message)
@@ -220,7 +216,7 @@ def _is_shrinking(plan: Json) -> bool:
 
 def describe_plan(change: Json, plan: Json) -> Iterator[str]:
     """Yield a readable description of a `DiskPlan`."""
-    if plan.get("cancels_removal"):
+    if plan["cancels_removal"]:
         yield f"This cancels the removal of {change['add']}."
     if plan["added"]:
         yield f"{change['add']} is weighted by its size of {render_size(plan['size'])}."
@@ -249,7 +245,7 @@ def describe_plan(change: Json, plan: Json) -> Iterator[str]:
             f"Usable capacity stays at {render_size(new_capacity)}. {plan['limited_by']} is "
             "the limit."
         )
-    if plan.get("warning"):
+    if plan["warning"]:
         yield escape_control_chars(plan["warning"])
     if plan["restarts"]:
         yield (

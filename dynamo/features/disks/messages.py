@@ -5,14 +5,12 @@ from __future__ import annotations
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.wire.message import PeerRequest
 from dynamo.kernel.wire.peer_messages import CHUNK_LISTS, ChunksReply
-from dynamo.kernel.wire.protocol import DISK_SALVAGE
 
 
 class ChunksUnused(PeerRequest[ChunksReply], frozen=True, tag=151):
     """Ask which of these chunks no record or fragment of the peer refers to."""
 
     lane = CHUNK_LISTS
-    since = DISK_SALVAGE
 
     digests: tuple[bytes, ...]
 
@@ -21,7 +19,6 @@ class AdoptFragment(PeerRequest[ChunksReply], frozen=True, tag=152):
     """Store a fragment whose surviving chunks were sent before. The reply has the missing ones."""
 
     lane = CHUNK_LISTS
-    since = DISK_SALVAGE
 
     bucket_id: bytes
     fragment: Fragment

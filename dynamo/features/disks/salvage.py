@@ -53,10 +53,8 @@ from dynamo.kernel.storage.records import fragment_rows
 from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
 from dynamo.kernel.wire.message import AnyRequest, PeerRequest, Reply
 from dynamo.kernel.wire.peer_messages import ChunksDiscard, ChunksReply
-from dynamo.kernel.wire.protocol import DISK_SALVAGE
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.outcomes import gather_in_batches, gather_results
-from dynamo.text.phrases import format_names
 
 BATCH_SIZE = 64
 FILE_CONCURRENCY = 8
@@ -184,11 +182,6 @@ class DiskSalvager:
             )
         if not view.joined:
             raise NotReady(view.not_joined_reason())
-        if not view.protocol.all_support(DISK_SALVAGE):
-            older_members = format_names(view.protocol.members_before(DISK_SALVAGE))
-            raise OperationRefused(
-                "older_members", f"A salvage needs this release on {older_members} too."
-            )
         if self._is_running:
             raise OperationRefused(
                 "salvage_running", f"{local_host} is salvaging a folder. Wait until that ends."

@@ -41,10 +41,6 @@ def run_salvage(session: Session, client: NodeClient, node: str, folder: str) ->
         "POST", "/v1/disks/salvage", headers, read_progress, lambda: [body], repeat=False
     )
     if refusal is not None:
-        if refusal.status == 404:
-            raise Failure(
-                f"{escape_control_chars(node)} runs a release that cannot salvage. Upgrade it."
-            )
         raise client.make_failure(refusal)
     if not progress.get("is_done"):
         raise Failure("The salvage was interrupted. Run the command again to finish it.")

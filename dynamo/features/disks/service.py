@@ -51,9 +51,8 @@ from dynamo.kernel.ring.layout.host_disks import list_faulty_members, members_wi
 from dynamo.kernel.ring.layout.layout import members_on_host, replace_host_members
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.disk.files import suggest_remedy
-from dynamo.kernel.wire.protocol import DISK_SIZES
 from dynamo.ops.capacity.fit import DiskUsage, warn_of_shortage
-from dynamo.text.phrases import format_names, format_size
+from dynamo.text.phrases import format_size
 
 # How often a request checks whether the supervisor has picked up its change.
 POLL_S = 0.1
@@ -234,11 +233,6 @@ class DiskService:
             raise OperationRefused("needs_linux", "A node with several disks needs Linux.")
         if not view.joined:
             raise NotReady(view.not_joined_reason())
-        if not view.protocol.all_support(DISK_SIZES):
-            older_members = format_names(view.protocol.members_before(DISK_SIZES))
-            raise OperationRefused(
-                "older_members", f"Disks need this release on all nodes. Upgrade {older_members}."
-            )
 
     async def _reject_duplicate(
         self, folder: str, probe: DiskProbeResult, disk_list: DiskList

@@ -4,7 +4,6 @@ from dynamo.features.feed.rules.page import MemberNews
 from dynamo.features.feed.rules.position import Scope
 from dynamo.features.feed.rules.replica_states import FileCopy
 from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
-from dynamo.kernel.wire.protocol import CHANGE_FEEDS
 
 FEEDS = RequestLane(2)
 
@@ -17,7 +16,6 @@ class FeedRead(PeerRequest[FeedReadReply], frozen=True, tag=70):
     """Read the next entries of a member's change log, creating the log if necessary."""
 
     lane = FEEDS
-    since = CHANGE_FEEDS
 
     bucket_id: bytes
     scope: Scope
@@ -41,7 +39,6 @@ class FeedLook(PeerRequest[FeedLookReply], frozen=True, tag=71):
     """Read a member's replicas of some files, without content."""
 
     lane = FEEDS
-    since = CHANGE_FEEDS
     needs_same_ring = True
 
     bucket_id: bytes
@@ -62,7 +59,6 @@ class FeedWake(PeerRequest[FeedWakeReply], frozen=True, tag=72):
     """Notify a long-polling member that the sender's change log has a new entry."""
 
     lane = FEEDS
-    since = CHANGE_FEEDS
 
     bucket_id: bytes
 

@@ -11,7 +11,7 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from dynamo.errors import NotReady, UnsupportedFeature
+from dynamo.errors import NotReady
 from dynamo.features.feed.file_lookup import REPLY_TIMEOUT_S, FileLookup
 from dynamo.features.feed.long_polling import LongPollRegistry
 from dynamo.features.feed.messages import FeedRead
@@ -40,7 +40,6 @@ from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.replica.fan_out import gather_replies
 from dynamo.kernel.replica.read_dependencies import may_be_up
-from dynamo.kernel.wire.protocol import CHANGE_FEEDS
 from dynamo.runtime.locks import Semaphore
 from dynamo.text.phrases import format_seconds
 
@@ -161,12 +160,6 @@ class FeedReader:
         until_ms = subscribed_until_ms(bucket.properties)
         if until_ms >= now_ms + self.keep_ms:
             return bucket
-        protocol = coordinator.view.protocol
-        if not until_ms and not protocol.all_support(CHANGE_FEEDS):
-            outdated_hosts = ", ".join(hosts_of(protocol.members_before(CHANGE_FEEDS)))
-            raise UnsupportedFeature(
-                f"A feed needs release 0.3 or later on all nodes. Upgrade {outdated_hosts}."
-            )
         # The margin limits configuration updates to about one a day.
         expiry = str(now_ms + self.keep_ms + self.keep_ms // 7)
 

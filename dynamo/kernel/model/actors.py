@@ -18,8 +18,8 @@ EPOCHS = 1 << 20
 never exhausts its range."""
 
 _BASE_RANGE = (1 << 12, 1 << 31)
-"""Range of an actor's random epoch base, in units of `EPOCHS`. Older releases used lower
-epochs."""
+"""Range of an actor's random epoch base, in units of `EPOCHS`. Stored actors may also have
+lower epochs."""
 
 
 def random_epoch(rng: Random) -> int:

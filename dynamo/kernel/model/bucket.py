@@ -9,7 +9,7 @@ creation, then the later timestamp. Updates may arrive late, repeatedly and in a
 
 The restore of snapshots can fork this history, so that a generation is deleted after its successor
 was undeleted. `Bucket.merge` then repeats a *confirmed* deletion in that successor. The result
-outranks the join, so members of every release converge on it.
+outranks the join, so all members converge on it.
 
 A failed creation may surface much later, and must not undo newer changes. A creation therefore
 first records its *intent* on a majority, and later changes rank above the latest intent.
@@ -227,7 +227,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @property
     def retains_deleted_data(self) -> bool:
-        """Return True if data of a deleted generation is needed. Older releases would free it."""
+        """Return True if data of a deleted generation is needed."""
         return bool(self.retained or (self.exists and self.data_generation))
 
     def stored_buckets(self) -> dict[bytes, Bucket]:

@@ -115,7 +115,7 @@ def date_ms_of(version: Version) -> int:
 
 
 def may_be_backdated(version: Version) -> bool:
-    """Return True if release 0.9.0 dated a version, and so ignored the one that it replaced."""
+    """Return True if a version has a date but no clock entry. Such a date may go backwards."""
     return (
         DATE_META in version.meta
         and _read_entry(version, DATE_META) is not None
@@ -135,7 +135,7 @@ class DateValidator(NamedTuple):
     """Compares a version with the date in a precondition, in whole seconds of Unix time.
 
     A date after `date_s`, and up to `stamp_s`, may be that of a deleted file of the same name, or
-    of a version that release 0.9.0 replaced. For such a date, both predicates can be False.
+    of a version that a backdated one replaced. For such a date, both predicates can be False.
     """
 
     date_s: int

@@ -197,7 +197,7 @@ def admit_late_state(
     """Return `result` with the settings of `late` that the merge has not compared.
 
     `late` is a state from before the merge that produced `merged`, and `result` is their join.
-    Either a lagging member took part in the merge, or release 0.8.0, which compares nothing.
+    Either a lagging member took part in the merge, or the merge compared no settings.
     A bucket that the interim cluster has restored (`is_copy`) has the date of its original.
     """
     is_younger = late.created_ms != merged.created_ms or (is_copy and has_absorbed(merged, late))

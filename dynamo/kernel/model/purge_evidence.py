@@ -37,7 +37,7 @@ class JournalRound(msgspec.Struct, frozen=True, array_like=True):
     """The result of `pack_entries`."""
 
     is_inherited: bool = False
-    """True if it has come through a directory that took no part in it. 0.8.0 drops this field."""
+    """True if it has come through a directory that took no part in it."""
 
 
 class JournalCoverage(msgspec.Struct, frozen=True, array_like=True):

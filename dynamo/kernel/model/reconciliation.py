@@ -3,7 +3,7 @@
 `Bucket.merge` assumes one history, in which a later creation or deletion knows the earlier ones.
 Between clusters it would let a bucket that empty nodes created replace the *established* one.
 `reconcile` is an update, not another merge rule: its result outranks both states under
-`Bucket.merge`, so members of every release converge on it.
+`Bucket.merge`, so all members converge on it.
 """
 
 from __future__ import annotations

@@ -485,11 +485,11 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.merge(other, latest=True) if may_be_latest and not merged.versions else merged
 
     def _has_dropped(self, version: Version) -> bool:
-        """Return True if a 0.3.0 node dropped this newer version in favour of a conditional one.
+        """Return True if this record has dropped a newer version in favor of a conditional one.
 
-        That release drops all attempts of a write that a conditional version follows, and would
-        never converge with a replica that keeps one. In later releases superseded versions are
-        always older than the surviving one, so this is False for their records.
+        Some stored records lack all attempts of a write that a conditional version follows, and
+        would never converge with a replica that keeps one. In all others, superseded versions are
+        older than the surviving one, so this is False for them.
         """
         is_dropped = not version.follows and self.replaced.get(version.write, -1) >= version.stamp
         return is_dropped and any(v.follows and v.place < version.place for v in self.versions)

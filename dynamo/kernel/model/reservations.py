@@ -8,7 +8,7 @@ to reserve its dot. The dot stays *open* until the version arrives. Three rules 
   write with a causal context therefore gets an actor with no open dots. Each node has several actor
   ids, its *slots*, for this.
 - A write without a context supersedes everything, including open dots, except those of its own
-  earlier attempts: releases before 0.4 would then drop all attempts.
+  earlier attempts, so that a write never records itself as superseded.
 
 An idempotent write's dot stays open even after the write arrives under another dot, because another
 attempt may still use it.

@@ -35,9 +35,8 @@ class TooManyChunks(TooLarge):
     def __init__(self) -> None:
         CallersFault.__init__(
             self,
-            "The object is larger than this cluster accepts. The limit is 1.6 TB if all nodes run "
-            "0.10.0 or later, and the parts have at least 32 MiB and a declared length. Otherwise "
-            "it is 419 GB.",
+            "The object is larger than this cluster accepts. The limit is 1.6 TB if the parts have "
+            "at least 32 MiB and a declared length. Otherwise it is 419 GB.",
         )
 
 

@@ -71,7 +71,7 @@ MERGE_PREFIX = ADMIN + "/merge/"
 """Name prefix of the entries that record merges, followed by both lineages."""
 
 _NO_FILES = b"no files"
-"""Ends the record if neither store had files. Earlier releases take it for a fingerprint."""
+"""Ends the record if neither store had files. It has the length of a fingerprint."""
 
 FINGERPRINT_BYTES = 8
 FINGERPRINTS_MAX = 400
@@ -129,7 +129,7 @@ class Merge(NamedTuple):
 
 
 def have_merged(first: ClusterTable, second: ClusterTable) -> bool:
-    """Return True if other members have begun the merge. Releases before 0.8.0 left no record."""
+    """Return True if other members have begun the merge, with or without a record of it."""
     # Restored keys and grants keep their timestamps, so separate stores can have the same ones.
     may_share_entries = first.has_restored_backup or second.has_restored_backup
     return (
@@ -365,7 +365,7 @@ def _make_records(merge: Merge, stamp: int) -> Iterator[Bucket]:
         content = terms.value + b"".join(_fingerprint(interim.states[name]) for name in page)
         if established.used_ids == interim.used_ids == frozenset():
             content += _NO_FILES
-        if start:  # Earlier releases read only the newest record.
+        if start:  # The first page must be the newest record.
             yield _make_entry(f"{record_name}/+{start}", stamp - 1, content)
         else:
             yield _make_entry(record_name, stamp, content)

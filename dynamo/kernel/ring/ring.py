@@ -53,8 +53,8 @@ class RingMember(msgspec.Struct, frozen=True, array_like=True):
     """The disk slot, which selects the disk's partitions. A replacement disk inherits it."""
 
     balances_fragments: bool = False
-    """If any member sets this, the ring also balances fragments (`fragment_ranks`). It is set on
-    the multi-disk hosts of clusters that were bootstrapped with disks by 0.5.0 or later."""
+    """If any member sets this, the ring also balances fragments (`fragment_ranks`). The bootstrap
+    of a cluster with disks sets it, and multi-disk hosts that join later inherit it."""
 
     def __post_init__(self) -> None:
         if not self.name:
@@ -232,7 +232,7 @@ def position(bucket_id: bytes, key: bytes) -> bytes:
 
 
 def _compute_version(members: tuple[RingMember, ...], partitions: int, copies: int) -> str:
-    # A ring without sizes has the version that earlier releases compute.
+    # Members compare and store the version, so the fields that it covers must not change.
     member_fields = [
         (m.name, m.zone, float(m.weight), m.size, m.place)[: 5 if m.size else 3] for m in members
     ]

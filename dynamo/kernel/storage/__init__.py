@@ -7,6 +7,7 @@
 - `bucket_table`: the states of all buckets
 - `records/`: records and hints, with their indexes, counters and commit hooks
 - `state/`: node identity, ring layout and protocol version
+- `old_formats/`: the rules for rows in shapes that are no longer written
 - `salvage/`: rebuilding a corrupt store
 - `directory/`: startup checks of the data directory
 """

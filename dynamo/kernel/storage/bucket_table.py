@@ -453,7 +453,7 @@ class BucketTable:
             if bucket.is_deletion_in_doubt:
                 self.in_doubt_ids.add(bucket.bucket_id)
         for bucket_id in stored_buckets:
-            self.purged.discard(bucket_id)  # Only a deletion by an older release puts it there.
+            self.purged.discard(bucket_id)  # A deletion may have retained nothing.
         (self.retaining_names.add if bucket.retains_deleted_data else self.retaining_names.discard)(
             bucket.name
         )

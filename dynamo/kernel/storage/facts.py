@@ -8,6 +8,15 @@ from dynamo.errors import Corrupt
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.row_codec import META
 
+INODE_KEY = b"file"
+"""The `meta` key for the database file's last known inode."""
+
+RELEASE = b"release"
+"""The `meta` key for the release that created the data directory. It may be missing."""
+
+STORE_EPOCH = b"store epoch"
+"""The `meta` key for the incarnation and the store epoch."""
+
 
 def read_fact(view: View, key: bytes) -> bytes | None:
     """Return a value that the node has stored in `meta`, or None. Raises `Corrupt`."""

@@ -38,7 +38,7 @@ BROKEN_FORMAT = b"\x03"
 """First byte of a `CorruptedRow`."""
 
 APART_FORMAT = b"\x04"
-"""Legacy format byte of a record whose bodies are in separate rows."""
+"""Format byte of a record with separate body rows and unpacked versions. It is only read."""
 
 PACKED_FORMAT = b"\x05"
 """Format byte of a record with separate body rows and packed versions (`RecordCodec`)."""

@@ -4,8 +4,8 @@ A 20 GiB file has a 700 kB chunk list, which takes milliseconds to decode, altho
 of it and a range read only a digest or two. Such rows end with a separately checksummed summary.
 Its index holds the offset and checksum of each *page* of 128 digests.
 
-The summary is an extra field of the encoded `Record`. Earlier releases ignore it, and drop it on
-update, so it is never stale. If it is missing or corrupt, the whole row is decoded.
+The summary is an extra field of the encoded `Record`. Every update of the row replaces or drops
+it, so it is never stale. If it is missing or corrupt, the whole row is decoded.
 """
 
 from __future__ import annotations

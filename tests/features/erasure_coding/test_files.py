@@ -16,7 +16,6 @@ from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Uploa
 from dynamo.kernel.storage.disk.chunks import CACHED_END
 from dynamo.kernel.storage.records import actor_epochs, chunk_references
 from dynamo.kernel.storage.records.chunk_pins import is_client_upload
-from dynamo.kernel.storage.state.store_format import CODED_FILES, read_format
 from dynamo.ops.redundancy.rules import find_problems
 from tests.features.erasure_coding.cluster import BODY, CHUNK, CodedCluster, content
 from tests.support.disk import build_sweep
@@ -50,7 +49,6 @@ def test_a_coded_file_takes_half_the_space_and_survives_any_two_losses() -> None
     assert cluster.marks() == [True] * 3
     assert cluster.stored_bytes() == STORED
     assert cluster.placed() == {name: [(4, i)] for i, name in enumerate(cluster.holders())}
-    assert {read_format(node.engine.view()) for node in cluster.up} == {CODED_FILES}
     for lost in combinations(cluster.names, 2):
         assert cluster.read_without(lost) == [BODY]
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo.config.schema import KEEP_S
-from dynamo.errors import BadRequest, NotReady, UnsupportedFeature
+from dynamo.errors import BadRequest, NotReady
 from dynamo.features.feed.messages import FeedLook, FeedRead
 from dynamo.features.feed.reader import LOOKUP_FILES_MAX, SETTLE_S
 from dynamo.features.feed.rules.changes import PositionExpired
@@ -16,9 +16,7 @@ from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import EMPTY, make_draft
 from dynamo.kernel.storage.records.row_keys import SEGMENT_BYTES
-from dynamo.kernel.storage.state.store_format import read_format
 from dynamo.kernel.wire.peer_messages import Scan
-from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES
 from tests.kernel.rebalance.test_disk_recovery import refill
 from tests.support.cluster import API_PORT, TestCluster
 from tests.support.feed_reader import Reader
@@ -84,9 +82,8 @@ def test_a_bucket_without_readers_has_no_log_and_keeps_its_format():
     assert cluster.reap() == 0
     node = cluster.nodes["n1"]
     assert rows_of(node) == []
-    assert read_format(node.engine.view()) < logs.FORMAT
     Reader(cluster)
-    assert read_format(node.engine.view()) == logs.FORMAT
+    assert rows_of(node) != []
 
 
 @pytest.mark.parametrize("limit", [1, 7, 1000])
@@ -485,13 +482,6 @@ def test_position_is_invalid_after_bucket_deletion():
     assert rows_of(cluster.nodes["n2"]) == []
     with pytest.raises(PositionExpired, match="deleted"):
         reader.page()
-
-
-def test_a_feed_begins_only_when_all_nodes_know_feeds():
-    cluster = TestCluster(3)
-    cluster.nodes["n1"].view.protocol.older["n3"] = CONDITIONAL_WRITES
-    with pytest.raises(UnsupportedFeature, match="Upgrade n3"):
-        Reader(cluster)
 
 
 def test_the_route_shows_changes_as_json_and_rejects_invalid_input():

@@ -10,10 +10,6 @@ from dynamo.kernel.hosts import host_of, member_name
 from dynamo.kernel.membership.layout.host_processes import GATHER_S
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.ring.layout.host_disks import HostDisk
-from dynamo.kernel.storage.state.store_format import (
-    SIZED_MEMBERS,
-    read_format,
-)
 from tests.support.cluster import GossipCluster
 from tests.support.cluster_node import TestNode
 from tests.support.rings import ask, changes, settle, watched
@@ -180,7 +176,6 @@ def test_a_store_gets_the_format_for_sizes_when_a_member_reports_its_disk() -> N
     other = cluster.nodes["n2"]
     cluster.nodes["n1"].kernel.env.disks.entries = (HostDisk(0, 1000, 0),)
     cluster.until(lambda: other.view.ring.members[0].size == 1000, "n1 has its size")
-    assert read_format(other.engine.view()) == SIZED_MEMBERS
     assert not other.view.layout.balances_fragments
 
 

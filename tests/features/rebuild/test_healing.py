@@ -6,7 +6,6 @@ import pytest
 
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.storage.records import purge_journal
-from dynamo.kernel.storage.state.store_format import EVICTION_BARRIER
 from dynamo.sim.clients.http_client import request_bytes
 from tests.support.commanded_cluster import CommandedCluster
 from tests.support.rebuild_fleet import REBUILD_AFTER_S, RebuildScenarioCluster
@@ -93,12 +92,10 @@ def test_a_node_that_has_missed_no_purge_brings_its_writes_back():
     cluster.run(10)
     cluster.put(4, "b/alone", b"only on n4", w="1", quorum="sloppy")
     cluster.await_eviction("n4")
-    assert cluster.world.hosts["n1"].drive.view().get("meta", EVICTION_BARRIER)
     cluster.reconnect(links)
     cluster.await_ring(cluster.world.names)
     cluster.wait_until(lambda: cluster.served(1, ["b/alone"]), "The write did not return")
     assert not cluster.list_set_aside_keys()
-    assert not cluster.world.hosts["n1"].drive.view().get("meta", EVICTION_BARRIER)
 
 
 @pytest.mark.long

@@ -6,7 +6,6 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.membership.admission import PeerAdmission
-from dynamo.kernel.storage.facts import read_fact
 from dynamo.kernel.storage.state.standing_store import PurgeStandingStore, read_standing
 from dynamo.kernel.wire.standing import Standing
 from tests.support.disk import Disk, now
@@ -94,17 +93,15 @@ def test_a_recovered_directory_is_a_witness_only_for_later_generations():
     now(store.prepare(5))
     now(Deferred.fromCoroutine(store.record_recovery()))
     assert open_store(disk).current.intact_since == 6
-    assert read_fact(disk.engine.view(), b"lost_partition")
 
 
-def test_the_end_of_a_merge_leaves_release_0_8_its_doubt_about_fragments():
+def test_the_start_and_the_end_of_a_merge_are_stored():
     disk = Disk()
     now(open_store(disk).record_merge(7))
     store = open_store(disk)
     assert store.merged_at_ms == 7
     now(store.end_merge())
     assert (store.merged_at_ms, open_store(disk).merged_at_ms) == (0, 0)
-    assert read_fact(disk.engine.view(), b"lost_partition")
 
 
 def test_the_purges_of_a_former_cluster_outdate_no_member_of_the_present_one():

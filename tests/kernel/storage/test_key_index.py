@@ -18,6 +18,7 @@ from dynamo.kernel.repair.index_maintenance import IndexMaintenance
 from dynamo.kernel.repair.tree_checks import check_leaves
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
+from dynamo.kernel.storage.old_formats.sentinel_rows import has_sentinel_rows
 from dynamo.kernel.storage.records import key_index, row_keys
 from dynamo.kernel.storage.records.key_index import KeyIndex
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
@@ -51,7 +52,7 @@ class Counted:
 
     def rows(self, table: str) -> int:
         """Return the number of rows in `places` or `changes`, without the guard."""
-        return self.disk.rows(table) - key_index.has_sentinel_rows(self.disk.engine.view())
+        return self.disk.rows(table) - has_sentinel_rows(self.disk.engine.view())
 
     def scrub(self) -> bool:
         """Return True if the scrub finds the stored trees intact."""

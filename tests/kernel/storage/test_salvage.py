@@ -189,6 +189,14 @@ def test_a_corrupt_identity_is_dropped_and_the_files_stay(
         assert all(read(records, key) == had[-1] for key, had in sample[1].items())
 
 
+def test_a_rebuilt_store_has_the_barrier(data: Path) -> None:
+    with opened(data) as records:
+        records.engine.commit([lambda txn: txn.delete("meta", b"format 00009")])
+    rebuild(data)
+    with opened(data) as records:
+        assert records.engine.view().get("meta", b"format 00009") is not None
+
+
 def test_a_damaged_store_of_a_later_release_is_not_rebuilt(data: Path) -> None:
     with opened(data) as records:
         records.engine.commit([lambda txn: txn.put("meta", b"format 99", b"\x02")])

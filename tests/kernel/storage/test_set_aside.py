@@ -18,13 +18,10 @@ from dynamo.kernel.storage.disk.transaction import sole_outcome
 from dynamo.kernel.storage.records import actor_epochs, set_aside
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.purge import purge_bucket_records
-from dynamo.kernel.storage.state import store_format
-from dynamo.kernel.wire.protocol import RELEASE_0_6, RELEASE_0_7
 from tests.kernel.storage import test_salvage
 from tests.kernel.storage.test_salvaged_hints import rebuild
 from tests.support.cluster import TestCluster, body_of
 from tests.support.disk import BUCKET_ID, Disk, draft, now
-from tests.support.releases import RELEASES, each_release, run_python
 from tests.support.set_aside import remove_all, set_all_aside
 
 INLINE = body_of(5000)
@@ -56,7 +53,6 @@ def assert_kept(cluster: TestCluster) -> None:
     assert contents == [CHUNKED, INLINE]
     totals = set_aside.read_totals(view)
     assert (totals.files, totals.size) == (2, len(CHUNKED + INLINE))
-    assert view.get("meta", store_format.SET_ASIDE_BARRIER)
 
 
 def sweep(cluster: TestCluster) -> None:
@@ -137,7 +133,7 @@ def test_the_remains_of_a_corrupt_record_are_kept(table: str) -> None:
     ]
 
 
-def test_discarding_frees_only_unused_chunks_and_lifts_the_barrier(cluster: TestCluster) -> None:
+def test_discarding_frees_only_unused_chunks(cluster: TestCluster) -> None:
     cluster.put("n1", "other", body_of(200_000))
     set_all_aside(cluster, "n1")
     cluster.put("n1", "again", CHUNKED)
@@ -145,8 +141,6 @@ def test_discarding_frees_only_unused_chunks_and_lifts_the_barrier(cluster: Test
     assert list(cluster.nodes["n1"].drive.chunks.values()) == [CHUNKED]
     view = view_of(cluster)
     assert not set_aside.has_rows(view)
-    assert view.get("meta", store_format.SET_ASIDE_BARRIER) is None
-    assert store_format.read_format(view) <= store_format.BASE_FORMAT
 
 
 def test_a_salvage_sees_the_files_of_a_retired_disk(tmp_path: Path) -> None:
@@ -157,34 +151,6 @@ def test_a_salvage_sees_the_files_of_a_retired_disk(tmp_path: Path) -> None:
         sole_outcome(engine.commit([job]))
         keys = [file.key for _, file in set_aside.walk_files(engine.view())]
     assert [file.key for file in RetiredDisk(tmp_path).list_files() if file] == keys != []
-
-
-READ_FORMAT = """
-import sys
-from pathlib import Path
-from dynamo.kernel.storage.disk.lmdb import LmdbEngine
-from dynamo.kernel.storage.state.store_format import FORMATS, format_of
-print(format_of(LmdbEngine(Path(sys.argv[1])).view()) in FORMATS)
-"""
-
-
-@each_release(since=RELEASE_0_6, before=RELEASE_0_7, in_ci=RELEASES)
-def test_an_older_release_is_locked_out_until_the_files_are_discarded(release, tmp_path: Path):
-    def commit(job):
-        with closing(LmdbEngine(store)) as engine:
-            sole_outcome(engine.commit([partial(job, effects=CommitEffects())]))
-            return set_aside.read_totals(engine.view())
-
-    code = release.code
-    store = tmp_path / "store"
-    store.mkdir()
-    test_salvage.fill_store(store, 30)
-    totals = commit(partial(remove_all, set_aside.set_aside))
-    test_salvage.rebuild(store / "data.mdb")
-    assert commit(lambda txn, effects: None).size == totals.size > 0
-    assert run_python(code, "-c", READ_FORMAT, str(store)) == "False"
-    commit(set_aside.discard_rows)
-    assert run_python(code, "-c", READ_FORMAT, str(store)) == "True"
 
 
 LONG_KEY = b"k" * (set_aside.KEY_BYTES + 1)

@@ -73,7 +73,7 @@ def read_ahead_tag(member: str) -> bytes:
 
 
 _TIME_TAGS = read_ahead_tag(""), read_ahead_tag("\0")
-"""Cursor keys for `skipped_ms` and `resolved_ms`. Release 0.3 ignores them as unknown members."""
+"""Cursor keys for `skipped_ms` and `resolved_ms`. No member has such a name."""
 
 _PackedPosition = tuple[bytes, int, int, int, bytes, bytes, bytes, bool]
 

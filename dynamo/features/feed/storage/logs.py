@@ -32,12 +32,9 @@ from dynamo.kernel.storage.disk.engine import Transaction, View, scan_prefix
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.hooks import RecordChange
 from dynamo.kernel.storage.row_codec import RowCodec
-from dynamo.kernel.storage.state.store_format import raise_format_version
 
 FEEDS = "feeds"
 FEED_ROW = RowCodec(LogRow, FEEDS)
-FORMAT = 5
-"""The store format required for change logs. Earlier releases would write without logging."""
 
 SCANNED_MAX = 5000
 """Maximum entries scanned per read, however few match the filter."""
@@ -103,7 +100,6 @@ def _is_old_version_deleted(
 
 def begin_log(txn: Transaction, bucket_id: bytes, now_ms: int) -> int:
     """Create a bucket's log, or continue after a corrupt tail. Return the last row's number."""
-    raise_format_version(txn, FORMAT)
     return last_intact_row_number(txn, bucket_id) or _append_row(txn, bucket_id, now_ms, LogRow(0))
 
 

@@ -1,7 +1,7 @@
 """The metadata entry that records who wrote or deleted a version, as `KIND [KEY [NAME]]`.
 
-The coordinator sets it, overriding any client value. A 0.3.0 mirror target accepts only 100
-letters, digits, spaces and hyphens, so other characters are percent-encoded with `-` for `%`.
+The coordinator sets it, overriding any client value. The stored form has at most 100
+letters, digits, spaces and hyphens. Other characters are percent-encoded with `-` for `%`.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def decode_author(text: str) -> Author | None:
 
 
 def author_of(version: Version) -> Author | None:
-    """Return a version's author, or None if written by an older release or with `access: open`."""
+    """Return a version's author, or None if it has none, as with `access: open`."""
     return decode_author(version.meta.get(AUTHOR_META, ""))
 
 

@@ -24,7 +24,7 @@ ACCESS_KEY_PREFIX = ENTRY_PREFIX + "key/"
 RESTRICTED_KEY = b"\xc1"
 """The first byte of a stored access key that has a policy or is disabled.
 
-It is invalid MessagePack, so releases before 0.5.0 reject the key rather than ignore its limits.
+It is invalid MessagePack, so the key cannot be mistaken for one without limits.
 """
 
 FIRST_KEY_ENTRY = ENTRY_PREFIX + "first"
@@ -36,8 +36,8 @@ encrypted. It identifies former bootstrap keys, and lets a restore detect an out
 configuration."""
 
 SEALING = ENTRY_PREFIX + "sealing"
-"""Prefix of sealing key entries. The first key is also stored under exactly this name, which is the
-only one that earlier releases read."""
+"""Prefix of sealing key entries. The first key is also stored under exactly this name, and in
+some stores only there."""
 
 ISSUER_PREFIX = ENTRY_PREFIX + "issuer/"
 

@@ -62,10 +62,10 @@ class Fragment(msgspec.Struct, frozen=True, array_like=True):
     """Set if the last stripe was re-split into equal tail chunks."""
 
     dots: Dots = ()
-    """The versions for which it was stored. Releases before 0.9.0 name none."""
+    """The versions for which it was stored. If empty, an owner's scan adds them."""
 
     chunk_bytes: int = 0
-    """The file's chunk size, for reserving memory and space. Releases before 0.10.0 store 0."""
+    """The file's chunk size, for reserving memory and space, or 0 if it was not recorded."""
 
     @property
     def stripes(self) -> int:

@@ -23,7 +23,7 @@ DATE_META = "::date"
 """`TIMESTAMP DATE_MS` if a version's timestamp is not its date (`dynamo.kernel.model.dates`)."""
 
 CLOCK_META = "::clock"
-"""`TIMESTAMP CLOCK_MS`, which accompanies `DATE_META`. Release 0.9.0 did not write it."""
+"""`TIMESTAMP CLOCK_MS`, which accompanies `DATE_META`. Some stored dates lack it."""
 
 TAGS_ATTRIBUTE = "tags"
 """The name of a file's tags in `Version.notes`, where they can change without a new version."""

@@ -52,7 +52,7 @@ def is_joined_part(record: Record) -> bool:
 
 
 def receipts_key(key: str, upload_id: str) -> str:
-    """Return the key of an upload's receipts. Releases up to 0.4.0 store its part list there."""
+    """Return the key of an upload's receipts. A stored upload may have its part list there."""
     return f"{key}\0list/{upload_id}"
 
 

@@ -29,8 +29,8 @@ DELETE_MARKER = "::delete-marker"
 PRIVATE_DOT = "::id"
 """Metadata of an object version whose dot no client has received as its id.
 
-Releases up to 0.9.0 return the dot, although all versions of a file can have the same one. A dot
-therefore still selects the current version, unless this shows that it was meant for another.
+Clients may have kept a dot as a version id, although all versions of a file can have the same one.
+A dot therefore selects the current version, unless this shows that it was meant for another.
 """
 
 VERSION_PREFIX = b"#"

@@ -78,7 +78,7 @@ class TransferReport(msgspec.Struct, frozen=True):
 
     work_done: int = 0
     """A number without a unit that changes while the node makes progress, but not when it retries
-    in vain. Releases before 0.7.0 do not send it."""
+    in vain."""
 
     is_paused: bool = False
     """True if the node accepts no transferred files, to keep its remaining space for uploads."""

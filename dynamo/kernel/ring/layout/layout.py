@@ -149,17 +149,17 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @cached_property
     def has_secondary_members(self) -> bool:
-        """True if a host has several members, which releases before 0.3.0 treat as hosts."""
+        """True if a host has several members."""
         return not all(map(is_first, self.names()))
 
     @cached_property
     def has_disks(self) -> bool:
-        """True if a member has a size. Releases before 0.4.0 would compute other owners."""
+        """True if a member has a size."""
         return any(member.size for member in (*self.members, *self.second_members))
 
     @cached_property
     def balances_fragments(self) -> bool:
-        """True if a ring balances fragments. Releases before 0.5.0 would compute other holders."""
+        """True if a ring balances fragments."""
         return any(member.balances_fragments for member in (*self.members, *self.second_members))
 
     def descends_from(self, earlier: Layout) -> bool:

@@ -4,8 +4,8 @@ Tombstones are never collected, so nothing that was deleted can return. The inde
 disk space only. It lists the *resident* states, which a node loads, and the ids of purged buckets.
 `BY_NAME` lets members find their differences, and `BY_DAY` lets a backup find new tombstones.
 
-The header row declares the index valid for one SWIM incarnation. Releases before 0.7.0 raise the
-incarnation without renewing the header, so the index is rebuilt after they have used the store.
+The header row declares the index valid for one SWIM incarnation. If the incarnation has risen
+without a renewal of the header, the index may have missed changes, and is rebuilt.
 """
 
 from __future__ import annotations
@@ -216,7 +216,7 @@ class IndexWriter:
         """Index a changed state, and the permissions whose residence depends on it."""
         bucket_ids = self.mark_purged(old, new)
         for bucket_id in new.stored_buckets() if not new.is_system_entry else ():
-            if is_purged(self._txn, bucket_id):  # An older release has deleted the bucket.
+            if is_purged(self._txn, bucket_id):  # A deletion has retained nothing.
                 self._txn.delete(TABLE, _PURGED + bucket_id)
                 mark_cleaned(self._txn, bucket_id)
                 bucket_ids.append(bucket_id)

@@ -14,7 +14,6 @@ from dynamo.kernel.storage.buckets import index
 from dynamo.kernel.storage.buckets.digests import digest_state
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.row_codec import STATE
-from dynamo.kernel.storage.state.store_format import update_retention_barrier
 
 REREPLICATION_PREFIX = b"spreading:"
 """Key prefix in `meta`, followed by a bucket id, for buckets that are being re-replicated. The
@@ -107,8 +106,6 @@ class BucketMergeJob:
         old = known_state or Bucket(incoming.name)
         new = old.merge(incoming)
         outcome.states.append(new)
-        if new.retains_deleted_data or old.retains_deleted_data:
-            update_retention_barrier(txn, row, new.retains_deleted_data)
         if new == old and (data is None or stored_state is not None):
             return None
         STATE.write(txn, row, new)
@@ -143,7 +140,7 @@ class BucketMergeJob:
                 outcome.uncleaned_ids.add(bucket_id)
             if bucket_id in old_buckets or bucket_id in self.sizes:
                 outcome.permissions += index.scan_permissions(txn, bucket_id)
-        # A deletion by an older release may have purged a bucket that is retained or undeleted.
+        # A stored deletion that retains nothing may have purged a retained or undeleted bucket.
         for bucket_id in new.stored_buckets() if new.retains_deleted_data else ():
             if bucket_id not in old_buckets:
                 outcome.purged_names.pop(bucket_id, None)

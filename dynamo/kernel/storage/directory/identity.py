@@ -16,11 +16,11 @@ from dynamo.kernel.settings import Settings
 from dynamo.kernel.storage.directory.decisions import RECLAIM_NAME
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
-from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.facts import INODE_KEY, read_fact, write_fact
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.record_reader import RecordReader
 from dynamo.kernel.storage.state.layout_store import LayoutStore
-from dynamo.kernel.storage.state.node_state import INODE_KEY, NodeState
+from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.log import make_logger
 from dynamo.runtime.paths import ABSENT_ERRORS
 

@@ -3,7 +3,7 @@
 The digest can only verify a whole chunk, so each 64 KiB block also has a CRC-32C.
 
 - A **plain** file holds the raw data. Its checksums are in an extended attribute that fits in the
-  inode, and that earlier releases ignore. Above 1 MiB the attribute takes a disk block of its own.
+  inode. Above 1 MiB the attribute takes a disk block of its own.
   Such a file has blocks of 32 KiB, so that a small range still reads less than 64 KiB.
 - A **compressed** file has one zstd frame per block, and works with `zstd -d`. A leading skippable
   frame (RFC 8878) holds the digest, and each block's end offset and checksum. No chunk can contain
@@ -42,7 +42,7 @@ INODE_CHECKSUMS_MAX = 16
 """The most checksums that fit in an ext4 inode."""
 
 SMALL_BLOCK_BYTES = 32 * 1024
-"""The unit of a plain file with more checksums. Releases before 0.10.0 find these wrong."""
+"""The unit of a plain file with more checksums."""
 
 CHECKSUMS_ATTRIBUTE = "user.crc32c"
 

@@ -90,7 +90,7 @@ class FileLocations:
         """Atomically make a synced copy the store's file."""
         if copy_file.parent == self.copy_dir:
             if self.spare_file:
-                with suppress(OSError):  # Release 0.12.0 did not record its copies.
+                with suppress(OSError):  # The copy may not be on record yet.
                     self.spare_copies.add(Path(self.spare_file).parent)
             copy_file.replace(self.home_file)
             self.spare_file = ""

@@ -1,7 +1,7 @@
 """Counts of the files and bytes that a node owns, per bucket and in total.
 
-They are committed with the records. Earlier releases maintain only the total, so a mismatch
-triggers a recount at the next start.
+They are committed with the records. If the sizes do not add up to the total, the next start
+recounts them.
 """
 
 from __future__ import annotations

@@ -25,7 +25,6 @@ from dynamo.kernel.storage.facts import write_fact
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.commit_effects import ChunkLists, CommitEffects
 from dynamo.kernel.storage.row_codec import META, REFS
-from dynamo.kernel.storage.state.store_format import CODED_FILES, raise_format_version
 
 CHUNKS_PER_JOB = 500
 """Chunks counted per job, which takes milliseconds. Beside a busy reactor it takes far longer,
@@ -86,8 +85,6 @@ def update_references(txn: Transaction, effects: CommitEffects, old: Record, new
     """Update reference counts for a changed record, and add unreferenced chunks to `effects`."""
     if not any(map(_CHUNKS, old.versions + new.versions)):
         return
-    if any(version.coded for version in new.versions):
-        raise_format_version(txn, CODED_FILES)  # Earlier releases would report the chunks as lost.
     old_lists = old.chunk_lists()
     new_lists = new.chunk_lists()
     if old_lists == new_lists:

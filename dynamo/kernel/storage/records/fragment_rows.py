@@ -25,7 +25,6 @@ from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES, scan_bases
 from dynamo.kernel.storage.records.version_pins import DroppedChunkList
 from dynamo.kernel.storage.row_codec import FRAGMENT
-from dynamo.kernel.storage.state.store_format import CODED_FILES, raise_format_version
 
 FRAGMENTS = "fragments"
 
@@ -68,7 +67,6 @@ def put_fragment(txn: Transaction, effects: CommitEffects, row: bytes, fragment:
     """Store a fragment whose chunks are on this disk, unless an intact row exists."""
     if read_intact_row(txn, row) is None:
         delete_fragment(txn, effects, row)
-        raise_format_version(txn, CODED_FILES)
         FRAGMENT.write(txn, row, fragment)
         update_references(txn, effects, EMPTY, fragment.as_record())
 

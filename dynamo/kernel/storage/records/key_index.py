@@ -38,7 +38,7 @@ FLUSH_ROWS = 512
 """Index entries flushed per commit job."""
 
 TRUNCATED_ROWS = 10_000
-"""Log rows deleted per commit job. Only earlier releases let the log grow much longer."""
+"""Log rows deleted per commit job."""
 
 _FORMAT_BYTES = len(FORMAT)
 _SHORT_VALUE_BYTES = _FORMAT_BYTES + 8
@@ -71,31 +71,14 @@ def index_row(bucket_id: bytes, key: bytes) -> bytes:
     return position(bucket_id, key) + row_keys.row_key(bucket_id, key)
 
 
-_GUARD = IndexEntry(bytes(row_keys.BASE_BYTES), b"guard 145583", None)
-"""The deletion of a dummy key. Its hash begins with 22 zero bits, so it is flushed first."""
+SENTINEL = IndexEntry(bytes(row_keys.BASE_BYTES), b"guard 145583", None)
+"""The deletion of a dummy key (`old_formats.sentinel_rows`). Its hash begins with 22 zero bits, so
+it is flushed first."""
 
-_GUARD_ROW = index_row(_GUARD.bucket_id, _GUARD.key)
+SENTINEL_ROW = index_row(SENTINEL.bucket_id, SENTINEL.key)
+
 _FIRST_CHANGE = (1).to_bytes(8)
-_GUARDS = (
-    (CHANGES, bytes(8), CHANGES_CODEC.encode([_GUARD])),
-    # The value names another key, so that a salvage drops the row instead of reporting a lost file.
-    (PLACES, _GUARD_ROW, FORMAT + bytes(8 + row_keys.BASE_BYTES)),
-)
-
-
-def put_sentinel_rows(txn: Transaction) -> None:
-    """Write an index row for a dummy key, and log its deletion as change 0.
-
-    This release skips both rows. Releases before 0.5.0 do not maintain the stored trees, and apply
-    the deletion in their first transaction that changes `places`. So does every salvage.
-    """
-    for guard in _GUARDS:
-        txn.put(*guard)
-
-
-def has_sentinel_rows(view: View) -> bool:
-    """Return False if `places` may have been changed without updating the stored trees."""
-    return all(view.get(table, row) == value for table, row, value in _GUARDS)
+"""Row 0 of the log belongs to `SENTINEL`."""
 
 
 def update_index(
@@ -171,7 +154,7 @@ def walk_rows(
     """Yield the row key and entry of each row in [start, stop), in order. Skip corrupt rows."""
     for index_key, value in view.scan(PLACES, start, stop):
         try:
-            if index_key != _GUARD_ROW:
+            if index_key != SENTINEL_ROW:
                 yield index_key, read_row(index_key, value)
         except Corrupt as error:
             log.error(

@@ -18,6 +18,7 @@ from dynamo.kernel.merkle import HASH_BYTES, TreeShape, update_leaf
 from dynamo.kernel.storage.disk.engine import Engine, Transaction, View
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
+from dynamo.kernel.storage.old_formats.sentinel_rows import has_sentinel_rows, put_sentinel_rows
 from dynamo.kernel.storage.records import key_index, stored_trees
 from dynamo.kernel.storage.records.key_index import IndexChange, IndexEntry
 from dynamo.kernel.storage.records.stored_trees import MerkleLeafSums, TreeId
@@ -155,9 +156,7 @@ class MerkleIndex:
         """Return the buckets' replication factors and the stored trees, or None if unusable."""
         try:
             header = stored_trees.read_header(view)
-            if not (
-                header and header[0] == self.shape.partitions and key_index.has_sentinel_rows(view)
-            ):
+            if not (header and header[0] == self.shape.partitions and has_sentinel_rows(view)):
                 return None
             trees = {}
             for tree_id, leaves in stored_trees.read_trees(view, range(header[0])):
@@ -180,7 +179,7 @@ class MerkleIndex:
         @frees_space
         def job(txn: Transaction) -> None:
             stored_trees.replace_all(txn, sums, default_copies)
-            key_index.put_sentinel_rows(txn)
+            put_sentinel_rows(txn)
 
         await committer.submit(job)
         if self._rebuilt_sums is sums:

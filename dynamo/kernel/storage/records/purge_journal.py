@@ -23,7 +23,7 @@ are no longer promised. A journal may thus claim less than it has, but never mor
 more, a reader would take a deleted file for one that nobody has deleted, and serve it.
 
 A round is stored before `prepared` rises. So if `prepared` is ahead of `through`, rounds are
-missing: the node has just joined, ran an older release, or has rebuilt its store. `read_header`
+missing: the node has just joined, kept no journal yet, or has rebuilt its store. `read_header`
 reports that as a gap too. Such a node copies the earlier rounds from a peer, marked as *inherited*,
 and `extend_coverage` then lowers `after` again.
 

@@ -192,7 +192,7 @@ class CorruptRowRepairer:
         return self.records.submit(job, frees_space=True)
 
     def add_row_summary(self, table: str, bucket_id: bytes, key: bytes) -> Deferred[None]:
-        """Rewrite a long record row from an earlier release to add its summary."""
+        """Rewrite a long record row that lacks an intact summary."""
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
             stored = record_rows.read_stored(txn, table, bucket_id, key)

@@ -33,8 +33,7 @@ from dynamo.kernel.storage.disk.engine import Transaction, View, prefix_upper_bo
 from dynamo.kernel.storage.records import actor_epochs, bodies, row_keys, superseded_contents
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import CORRUPT_BYTES_MAX, StoredRecord, delete_record
-from dynamo.kernel.storage.row_codec import ROW_FORMAT, STATE, RowCodec
-from dynamo.kernel.storage.state.store_format import SET_ASIDE_BARRIER
+from dynamo.kernel.storage.row_codec import STATE, RowCodec
 
 ASIDE = "aside"
 
@@ -156,7 +155,6 @@ def _put_derived_rows(txn: Transaction, row: bytes, file: SetAsideFile, is_new: 
             old_totals.superseded + (txn.get(ASIDE, _SUPERSEDED + row[1:]) is not None),
         )
         _TOTALS_ROW.write(txn, _TOTALS, new_totals)
-    update_downgrade_barrier(txn)
 
 
 def _find_bucket_name(view: View, bucket_id: bytes) -> str:
@@ -165,14 +163,6 @@ def _find_bucket_name(view: View, bucket_id: bytes) -> str:
         if state and bucket_id in (state.bucket_id, *state.stored_buckets()):
             return state.name
     return ""
-
-
-def update_downgrade_barrier(txn: Transaction) -> None:
-    """Lock out the releases that would delete the chunks, as long as anything is set aside."""
-    if not has_rows(txn):
-        txn.delete("meta", SET_ASIDE_BARRIER)
-    elif txn.get("meta", SET_ASIDE_BARRIER) is None:
-        txn.put("meta", SET_ASIDE_BARRIER, ROW_FORMAT)
 
 
 def delete_totals(txn: Transaction) -> None:
@@ -198,7 +188,6 @@ def discard_rows(txn: Transaction, effects: CommitEffects) -> list[CodedContent]
         elif row.startswith(_FILE):
             contents += _release_fragments(txn, FILE_ROW.decode_intact(row, txn.get(ASIDE, row)))
         txn.delete(ASIDE, row)
-    update_downgrade_barrier(txn)
     return contents
 
 

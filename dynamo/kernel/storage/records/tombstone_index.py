@@ -48,7 +48,7 @@ def update_tombstone_index(
 def read_deleted_stamp(view: View, bucket_id: bytes, key: bytes) -> int:
     """Return the newest timestamp of the record that a tombstone has replaced here, or 0.
 
-    It is stored for tombstones without a version, in a table that older releases do not read.
+    It is stored for tombstones without a version, in table `superseded`.
     """
     row = _stamp_row(bucket_id, key)
     return _STAMP_ROW.decode_intact(row, view.get(SUPERSEDED, row)) or 0

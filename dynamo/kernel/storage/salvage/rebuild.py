@@ -120,8 +120,6 @@ class StoreRebuilder:
 
     orphaned_meta: list[tuple[bytes, bytes]] = attrs.field(factory=list)
     gaps: dict[str, list[UnreadableRange]] = attrs.field(factory=lambda: defaultdict(list))
-    retaining_names: list[bytes] = attrs.field(factory=list, init=False)
-    """The bucket names with retained or undeleted data."""
 
     _buckets: dict[bytes, Bucket] = attrs.field(factory=dict)
     _ranges: row_keys.LongKeyRangeResolver = attrs.field(factory=row_keys.LongKeyRangeResolver)
@@ -144,8 +142,6 @@ class StoreRebuilder:
         for row, data in self._scan_table("buckets"):
             if bucket := STATE.decode_intact(row, data):
                 self._buckets |= {bucket.bucket_id: bucket, **bucket.stored_buckets()}
-                if bucket.retains_deleted_data:
-                    self.retaining_names.append(row)
         self._visit_rows(PLACES, self._reconcile_index_entry)
         is_index_lost = bool(self.gaps[PLACES] or self.gaps[CHANGES])
         if is_index_lost and self.gaps["records"]:

@@ -25,13 +25,12 @@ from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
 from dynamo.kernel.storage.disk.quarantine import DAMAGED_PREFIX, LOST_FILES, REPORT_FILE
 from dynamo.kernel.storage.disk.spare_copies import RECORD_FILE
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
-from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.facts import INODE_KEY, STORE_EPOCH, read_fact, write_fact
 from dynamo.kernel.storage.records import (
     actor_epochs,
     bucket_sizes,
     chunk_references,
     hints,
-    set_aside,
     tombstone_index,
 )
 from dynamo.kernel.storage.records.row_repair import SCRUB_POSITION_KEY
@@ -58,8 +57,8 @@ DERIVED_PREFIXES = (
     chunk_references.DIGESTS_PREFIX,
     chunk_references.UPLOAD_PREFIX,
     store_format.PREFIX,
-    node_state.INODE_KEY,
-    node_state.STORE_EPOCH,
+    INODE_KEY,
+    STORE_EPOCH,
 )
 """Key prefixes in `meta` that describe the old store, and are not copied."""
 
@@ -158,9 +157,6 @@ def _write_node_state(rebuilder: StoreRebuilder, inputs: RebuildInputs, txn: Tra
     store_format.raise_format_version(
         txn, max(format_version or max(store_format.FORMATS), store_format.BASE_FORMAT)
     )
-    for name in rebuilder.retaining_names:
-        store_format.update_retention_barrier(txn, name, True)
-    set_aside.update_downgrade_barrier(txn)
     for row, value in inputs.facts.items():
         write_fact(txn, row, value)
     is_meta_intact = not rebuilder.gaps["meta"]
@@ -176,9 +172,6 @@ def _write_node_state(rebuilder: StoreRebuilder, inputs: RebuildInputs, txn: Tra
         write_fact(txn, SERVED_ROW, b"\xff" * 8)
     actor_epochs.start_actor_epoch(txn, inputs.actor_epoch)
     layout = read_fact(txn, layout_store.LAYOUT_ROW)
-    for barrier in (store_format.PLACEMENT_BARRIER, store_format.EVICTION_BARRIER):
-        if barrier in meta_rows:
-            txn.put("meta", barrier, ROW_FORMAT)
     if layout is not None and not inputs.is_alone:
         write_fact(txn, node_state.REFILL, ROW_FORMAT)
         layout_store.record_lost_votes(txn, LAYOUT.decode(layout).version + 1)

@@ -17,7 +17,7 @@ from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.row_codec import Codec
 
 DAMAGE_KEY = b"damage"
-"""The `meta` key for the list of unrepaired corruption. Earlier releases ignore it."""
+"""The `meta` key for the list of unrepaired corruption."""
 
 STORED_MAX = 256
 """Maximum number of records, and of chunks, to persist. The scrub rediscovers the rest."""

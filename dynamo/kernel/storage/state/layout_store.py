@@ -21,13 +21,6 @@ from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.row_codec import LAYOUT, PROMISE, ROW_FORMAT
 from dynamo.kernel.storage.state.node_state import REFILL, NodeState
-from dynamo.kernel.storage.state.store_format import (
-    EVICTION_BARRIER,
-    MULTI_MEMBER_BARRIER,
-    PLACEMENT_BARRIER,
-    SIZED_MEMBERS,
-    raise_format_version,
-)
 
 LAYOUT_ROW = b"layout"
 PROMISE_ROW = b"promise"
@@ -84,9 +77,8 @@ class LayoutStore:
 
         @frees_space
         def job(txn: Transaction) -> bool:
-            if layout.order <= (old_layout := read_layout(txn)).order:
+            if layout.order <= read_layout(txn).order:
                 return False
-            _update_downgrade_barriers(txn, old_layout, layout)
             write_fact(txn, LAYOUT_ROW, LAYOUT.encode(layout))
             if needs_refill:
                 write_fact(txn, REFILL, ROW_FORMAT)
@@ -166,19 +158,3 @@ def _read_vote(view: View) -> AcceptorState:
 def read_layout(view: View) -> Layout:
     data = read_fact(view, LAYOUT_ROW)
     return LAYOUT.decode(data) if data is not None else NONE
-
-
-def _update_downgrade_barriers(txn: Transaction, old_layout: Layout, layout: Layout) -> None:
-    """Keep releases that would misread `layout` from opening the store."""
-    if layout.has_secondary_members:
-        txn.put("meta", MULTI_MEMBER_BARRIER, ROW_FORMAT)
-    elif old_layout.has_secondary_members:
-        txn.delete("meta", MULTI_MEMBER_BARRIER)
-    if layout.evicted:
-        txn.put("meta", EVICTION_BARRIER, ROW_FORMAT)
-    elif old_layout.evicted:
-        txn.delete("meta", EVICTION_BARRIER)
-    if layout.balances_fragments:
-        txn.put("meta", PLACEMENT_BARRIER, ROW_FORMAT)
-    if layout.has_disks:
-        raise_format_version(txn, SIZED_MEMBERS)

@@ -19,7 +19,14 @@ from dynamo.kernel.storage.buckets import index
 from dynamo.kernel.storage.disk.engine import Engine, Transaction, View
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
-from dynamo.kernel.storage.facts import read_fact, read_optional_fact, write_fact
+from dynamo.kernel.storage.facts import (
+    RELEASE,
+    STORE_EPOCH,
+    read_fact,
+    read_optional_fact,
+    write_fact,
+)
+from dynamo.kernel.storage.old_formats import format_rows, store_age
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.row_codec import ACTORS, ADDRESSES, MEMBER_LIST, ROW_FORMAT
 from dynamo.kernel.storage.state.store_format import (
@@ -41,20 +48,8 @@ CLUSTER = b"cluster"
 BOOT = b"boot"
 """The `meta` key for the id of the last process that gossiped with this directory."""
 
-INODE_KEY = b"file"
-"""The `meta` key for the database file's last known inode."""
-
-RELEASE = b"release"
-"""The `meta` key for the release that created the data directory. Early releases omit it."""
-
 REFILL = b"refill"
 """A `meta` key that exists while this node recovers data from other nodes."""
-
-STORE_EPOCH = b"store epoch"
-"""The `meta` key for the incarnation and the store epoch. Releases before 0.5.0 do not update it,
-so an outdated incarnation shows that one of them has used the store."""
-
-UNNUMBERED_RELEASES = (b"", *(b"0.%d." % minor for minor in range(7)))
 
 log = make_logger()
 
@@ -99,10 +94,10 @@ class NodeState:
     """The id of this process."""
 
     has_unnumbered_purges: bool = False
-    """True if the directory was created before release 0.7.0, which numbers tombstone purges."""
+    """True if the directory was created before tombstone purges had generations."""
 
     predates_access_keys: bool = False
-    """True if the data directory was created by a release without access keys."""
+    """True if the data directory was created before access keys existed."""
 
     is_refilling: bool = False
     """True while this node recovers data from other nodes. It has lost its disk, or it owns keys
@@ -129,7 +124,7 @@ class NodeState:
         format_version = read_format(view)
         facts = [(row, data) for row in (ACTOR, IDENTITY) if (data := view.get("meta", row))]
         check_format(format_version, facts)
-        if 0 < format_version < BASE_FORMAT:
+        if 0 < format_version < format_rows.FIRST_PACKED_FORMAT:
             sole_outcome(
                 self.engine.commit(
                     [frees_space(lambda txn: raise_format_version(txn, BASE_FORMAT))]
@@ -150,12 +145,10 @@ class NodeState:
             self.actors = ACTORS.decode(encoded_actors)
         self.directory_id = int.from_bytes(read_fact(view, IDENTITY) or b"")
         self.incarnation = int.from_bytes(read_fact(view, INCARNATION) or b"")
-        epoch = read_optional_fact(view, STORE_EPOCH)
-        if epoch[:8] == self.incarnation.to_bytes(8) and view.get("meta", REFILL) is None:
-            self.store_epoch = epoch[8:].decode()
-        self.predates_access_keys = self.actor != "" and view.get("meta", RELEASE) is None
-        release = read_optional_fact(view, RELEASE)
-        self.has_unnumbered_purges = self.actor != "" and release[:4] in UNNUMBERED_RELEASES
+        if view.get("meta", REFILL) is None:
+            self.store_epoch = store_age.read_store_epoch(view, self.incarnation)
+        self.predates_access_keys = self.actor != "" and store_age.predates_access_keys(view)
+        self.has_unnumbered_purges = self.actor != "" and store_age.has_unnumbered_purges(view)
         self.previous_boot = read_optional_fact(view, BOOT).decode()
         self.is_refilling = view.get("meta", REFILL) is not None
         # If this is corrupt, the node must not start.
@@ -173,7 +166,8 @@ class NodeState:
     def save_incarnation(self, directory_id: int, incarnation: int) -> Deferred[None]:
         """Persist the directory id and the SWIM incarnation.
 
-        Works on a full disk, because the node cannot gossip until this succeeds.
+        Works on a full disk, because the node cannot gossip until this succeeds. Every start thus
+        marks the store's format here. A commit in `load` could hide that the store was restored.
         """
 
         @frees_space

@@ -12,8 +12,8 @@ from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
+from dynamo.kernel.storage.old_formats.store_age import has_run_protocol_2
 from dynamo.kernel.storage.row_codec import Codec
-from dynamo.kernel.storage.state.node_state import INODE_KEY, RELEASE
 from dynamo.kernel.storage.state.store_format import raise_format_version
 from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, RELEASE_0_1
 
@@ -64,8 +64,7 @@ class ProtocolVersionStore:
         known_versions = KnownVersions()
         if data := read(MEMBERS_ROW):
             known_versions = KNOWN_VERSIONS.decode(data)
-        elif read(RELEASE) in (b"", b"0.1.0") and read(INODE_KEY):
-            # Release 0.1.0 has used this store. The first release never wrote the `INODE_KEY` row.
+        elif has_run_protocol_2(self.engine.view()):
             known_versions = KnownVersions(met=(RELEASE_0_1,))
         return int.from_bytes(read(OLDEST_ROW)), known_versions
 

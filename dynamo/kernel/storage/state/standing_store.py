@@ -9,19 +9,14 @@ import msgspec
 from twisted.internet.defer import Deferred, succeed
 
 from dynamo.kernel.model.store_precedence import SeedHistory
-from dynamo.kernel.storage.disk.engine import Transaction, View
+from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.row_codec import STANDING
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.wire.standing import Standing
-from dynamo.runtime.outcomes import gather_results
 
 STANDING_ROW = b"standing"
-
-ROLLBACK_GUARD_ROW = b"lost_partition"
-"""Only release 0.8.0 reads this `meta` key. Without it, that release would take a missing record
-for a delete, and free the fragments that a late volume needs."""
 
 MERGED_ROW = b"merged"
 """The `meta` key for `PurgeStandingStore.merged_at_ms`."""
@@ -84,8 +79,7 @@ class PurgeStandingStore:
 
     async def record_recovery(self) -> None:
         """Record that the directory may have lacked data until now."""
-        guard_saved = self._write(ROLLBACK_GUARD_ROW, b"1")
-        await gather_results([guard_saved, self._save(intact_since=self.current.prepared + 1)])
+        await self._save(intact_since=self.current.prepared + 1)
 
     def record_merge(self, now_ms: int) -> Deferred[None]:
         self.merged_at_ms = now_ms
@@ -98,12 +92,8 @@ class PurgeStandingStore:
     def end_merge(self) -> Deferred[None]:
         """Record that the owners have all files that this directory has brought."""
         self.merged_at_ms = 0
-
-        def job(txn: Transaction) -> None:
-            write_fact(txn, ROLLBACK_GUARD_ROW, b"1")
-            txn.delete("meta", MERGED_ROW)
-
-        return self._layout_store.committer.submit(frees_space(job))
+        job = frees_space(lambda txn: txn.delete("meta", MERGED_ROW))
+        return self._layout_store.committer.submit(job)
 
     def record_service(self, now_ms: int) -> Deferred[None]:
         """Record that this process serves clients. Only later processes need the clock for that."""

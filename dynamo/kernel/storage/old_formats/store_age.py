@@ -1,0 +1,40 @@
+"""Infers from missing or outdated rows of `meta` which releases have used a store."""
+
+from __future__ import annotations
+
+from dynamo.kernel.storage.disk.engine import View
+from dynamo.kernel.storage.facts import INODE_KEY, RELEASE, STORE_EPOCH, read_optional_fact
+
+_UNNUMBERED_RELEASES = (b"", *(b"0.%d." % minor for minor in range(7)))
+
+
+def predates_access_keys(view: View) -> bool:
+    """Return True if a store that has an actor was created by a release without access keys.
+
+    Those releases did not write the row `RELEASE`.
+    """
+    return view.get("meta", RELEASE) is None
+
+
+def has_unnumbered_purges(view: View) -> bool:
+    """Return True if a store that has an actor was created before 0.7.0, which numbers purges."""
+    return read_optional_fact(view, RELEASE)[:4] in _UNNUMBERED_RELEASES
+
+
+def has_run_protocol_2(view: View) -> bool:
+    """Return True if 0.1.0 has used a store that has no row with the members' protocol versions.
+
+    The first release never wrote the row `INODE_KEY`.
+    """
+    is_early = read_optional_fact(view, RELEASE) in (b"", b"0.1.0")
+    return is_early and bool(read_optional_fact(view, INODE_KEY))
+
+
+def read_store_epoch(view: View, incarnation: int) -> str:
+    """Return the store epoch, or "" if it is missing or may be outdated.
+
+    Releases before 0.5.0 raise the incarnation without updating the row, so another incarnation in
+    the row shows that one of them has used the store.
+    """
+    row = read_optional_fact(view, STORE_EPOCH)
+    return row[8:].decode() if row[:8] == incarnation.to_bytes(8) else ""

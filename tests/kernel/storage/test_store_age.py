@@ -1,0 +1,44 @@
+"""What the rows of `meta` reveal about the releases that have used a store."""
+
+from __future__ import annotations
+
+import pytest
+
+from dynamo.kernel.storage.facts import RELEASE, write_fact
+from dynamo.kernel.storage.state.node_state import NodeState
+from tests.support.disk import Disk, now
+
+
+def load_state(disk: Disk) -> NodeState:
+    state = NodeState(disk.engine, disk.records.committer)
+    state.load()
+    return state
+
+
+@pytest.mark.parametrize(
+    ("release", "predates_access_keys", "has_unnumbered_purges"),
+    [
+        (None, True, True),
+        (b"0.1.0", False, True),
+        (b"0.6.0", False, True),
+        (b"0.7.0", False, False),
+        (b"0.10.0", False, False),
+        (b"1.0.0", False, False),
+    ],
+)
+def test_the_creator_of_a_store_decides_its_age(
+    release: bytes | None, predates_access_keys: bool, has_unnumbered_purges: bool
+) -> None:
+    disk = Disk()
+    now(load_state(disk).save("n1", "demo/64"))
+    disk.engine.commit([lambda txn: txn.delete("meta", RELEASE)])
+    if release:
+        disk.engine.commit([lambda txn: write_fact(txn, RELEASE, release)])
+    state = load_state(disk)
+    assert state.predates_access_keys == predates_access_keys
+    assert state.has_unnumbered_purges == has_unnumbered_purges
+
+
+def test_an_empty_store_is_not_old() -> None:
+    state = load_state(Disk())
+    assert (state.predates_access_keys, state.has_unnumbered_purges) == (False, False)
