@@ -17,7 +17,7 @@ LIVE := tests/live tests/browser
 # These tests need programs that are not in .venv.
 NOT_INSTALLED := tests/clients tests/deploy tests/recipes
 UPGRADES := $(wildcard tests/live/test_upgrade*.py) tests/live/differential \
-	$(patsubst %,tests/live/test_%.py,backward_compatibility mixed_releases package)
+	$(patsubst %,tests/live/test_%.py,backward_compatibility package)
 UPGRADE_WORKERS ?= auto
 IGNORED :=
 RESULTS := build/ci
@@ -189,11 +189,6 @@ bench: $(STAMP) ## a benchmark (NAME=s3 ARGS=--quick; NAME=list shows all)
 soak: $(STAMP) ## real nodes under faults, for minutes (NAME=sleeping; NAME=list shows all)
 	$(call run-named,tests/soak)
 
-# Earlier releases had a target for each, such as bench-s3 and bench-bad-member.
-bench-%: $(STAMP)
-	@$(MAKE) --no-print-directory NAME=$(subst -,_,$*) \
-		$(if $(wildcard tests/soak/$(subst -,_,$*).py),soak,bench)
-
 # Run the module NAME of a folder, or list the modules with the first lines of their docstrings.
 define run-named
 	@if [ -f $(1)/$(NAME).py ]; then exec $(BIN)/python -m $(subst /,.,$(1)).$(NAME) $(ARGS); fi; \
@@ -213,7 +208,7 @@ docs: $(DOCS_STAMP) ## build the manual as a site in build/docs; fails on a brok
 reference: $(NODE_STAMP) ## regenerate docs/reference/commands.md from the help texts
 	@$(BIN)/python -m docs.command_reference
 
-archives: $(STAMP) ## let a release write its data for the upgrade tests (ARGS=0.10.0, or all)
+archives: $(STAMP) ## let a release write its data for the upgrade tests (ARGS=0.13.0, or ARGS=0.7.0-eviction)
 	@$(BIN)/python -m tests.live.archives $(ARGS)
 
 pictures: $(STAMP) ## regenerate the console screenshots in the README and the manual; three minutes

@@ -18,7 +18,6 @@ from tools.release.benchmarks import PAGE, RETAKEN
 from tools.release.checklist import (
     ARCHIVES,
     COMPATIBILITY,
-    EARLIER_RELEASES,
     EXCEPTIONS,
     FORMAT_TESTS,
     RELEASES,
@@ -45,10 +44,9 @@ FILES = {
     "README.md": section("headlines", "| speed | MinIO |\n| --- | --- |\n| PUT | 1.6 |"),
     PAGE: "".join(section(name, f"{name} of dynamo 1.2.0.\n{TIMES}") for name in RETAKEN),
     COMPATIBILITY: "\n## Releases\n\n| 0.9.0 | 09 |\n| 1.0.0 | 10 |\n| 1.1.0 | abcdef12 |\n",
-    EARLIER_RELEASES: "## From a release before 1.0.0\n## From a release before 0.9.0\n",
     FORMAT_TESTS: "RELEASED = {" + "".join(f'"{name}": "",' for name in NUMBERS) + "}",
-    RELEASES: 'Release("1.1.0", "abcdef1234", 1)',
-    EXCEPTIONS: '[[files]]\nreleases = ["1.0.0", "1.1.0"]\n',
+    RELEASES: 'Release("1.1.0", "abcdef1234")',
+    EXCEPTIONS: '[[files]]\nreleases = ["1.1.0"]\n',
     f"{ARCHIVES}/1.1.0.tar.xz": "",
 }
 
@@ -88,9 +86,8 @@ def test_the_versions_of_this_project_agree() -> None:
         (CHANGELOG, "## 1.1.0", "### Data-loss and security fixes\n## 1.1.0", "has the headings"),
         (CHANGELOG, "Other fixes", "Changed", "has the headings"),
         ("dynamo/__init__.py", "1.2.0", "1.2.1", "needs v1.2.1"),
-        (CHANGELOG, "## Earlier", "## 1.0.0", "Move 1.0.0 from CHANGELOG.md"),
+        (CHANGELOG, "## Earlier", "## 1.0.0", "Remove 1.0.0 from CHANGELOG.md"),
         (CHANGELOG, "## 1.1.0", "", "lacks the previous release"),
-        (EARLIER_RELEASES, "1.0.0", "1.0.0.1", "Put the checklist of 1.0.0"),
         (COMPATIBILITY, "abcdef12", "v1.1.0", "| 1.1.0 | abcdef12 |"),
         (COMPATIBILITY, "| 1.1.0 | abcdef12 |", "", "| 1.1.0 | abcdef12 |"),
         (COMPATIBILITY, "abcdef12", "12345678", "| 1.1.0 | abcdef12 |"),
@@ -101,7 +98,7 @@ def test_the_versions_of_this_project_agree() -> None:
         ("README.md", "1.6", "1.9", "--headlines"),
         ("README.md", "PUT", "GET", "--headlines"),
         (RELEASES, "1.1.0", "1.0.0", "Add 1.1.0 with its commit"),
-        (EXCEPTIONS, "1.0.0", "0.9.0", "Remove 0.9.0"),
+        (EXCEPTIONS, "1.1.0", "1.0.0", "Remove 1.0.0"),
     ],
 )
 def test_a_missed_step_leaves_no_files_to_publish(root, file, old, new, words) -> None:

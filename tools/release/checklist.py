@@ -35,7 +35,7 @@ def find_problems(root: Path, tags: Sequence[str]) -> Iterator[str]:
         yield from check_changelog(root)
         yield from check_released_numbers(root)
         yield from check_benchmarks(root)
-        yield from check_earlier_checklists(root)
+        yield from check_changelog_length(root)
         yield from check_previous_release(root)
 
 
@@ -88,15 +88,12 @@ def list_changelog_releases(root: Path) -> list[str]:
     return re.findall(r"^## ([\d.]+)", read(root, "CHANGELOG.md"), re.MULTILINE)
 
 
-def check_earlier_checklists(root: Path) -> Iterator[str]:
-    """Check that the changelog has two releases, and that all others have kept their checklist."""
-    recent = list_changelog_releases(root)[:2]
+def check_changelog_length(root: Path) -> Iterator[str]:
     for name in list_changelog_releases(root)[2:]:
-        yield f"Move {name} from CHANGELOG.md to {EARLIER_RELEASES}. The changelog keeps two."
-    for name in read_release_table(root):
-        heading = f"## From a release before {name}"
-        if name not in recent and heading not in read(root, EARLIER_RELEASES).splitlines():
-            yield f'Put the checklist of {name} into {EARLIER_RELEASES}, under "{heading}".'
+        yield (
+            f"Remove {name} from CHANGELOG.md, which keeps two releases. Move the steps that an "
+            f"owner of its data still needs to {EARLIER_RELEASES}."
+        )
 
 
 def check_released_numbers(root: Path) -> Iterator[str]:
@@ -131,5 +128,5 @@ def check_previous_release(root: Path) -> Iterator[str]:
         yield f"{previous} has no archive. Run `make archives ARGS={previous}`, and commit it."
     tables = tomllib.loads(read(root, EXCEPTIONS)).values()
     excused = {name for table in tables for entry in table for name in entry["releases"]}
-    for name in sorted(excused - set(list(table)[-2:])):
-        yield f"Remove {name} from {EXCEPTIONS}. Only the last two releases are compared."
+    for name in sorted(excused - {previous}):
+        yield f"Remove {name} from {EXCEPTIONS}. Only the last release is compared."
