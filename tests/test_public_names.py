@@ -12,8 +12,7 @@ import pytest
 
 import dynamo.client
 from dynamo.client.failure import Failure
-from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
-from tests.support.releases import FIRST, RELEASES, Release, each_release
+from tests.support.releases import LAST
 from tests.support.sources import ROOT
 
 PAGE = ROOT / "docs/reference/stability.md"
@@ -92,16 +91,16 @@ def test_imports_are_found_in_each_form(text: str) -> None:
     assert find_imports(text) == {("dynamo.a", "b"), ("dynamo.a", "c")}
 
 
-@each_release(in_ci=RELEASES)
-def test_what_an_earlier_release_imported_stays_public(release: Release) -> None:
-    imported = find_imports(release.read_text(*MANUAL_AND_EXAMPLES))
-    assert imported or release == FIRST
+@pytest.mark.long
+def test_what_the_last_release_imported_stays_public() -> None:
+    imported = find_imports(LAST.read_text(*MANUAL_AND_EXAMPLES))
+    assert imported
     assert imported - read_public_names() == set()
 
 
-@each_release(since=REDUNDANCY_REPORTS, in_ci=RELEASES)
-def test_the_client_keeps_its_methods_arguments_and_fields(release: Release) -> None:
-    earlier = read_client_members(release.code)
+@pytest.mark.long
+def test_the_client_keeps_its_methods_arguments_and_fields() -> None:
+    earlier = read_client_members(LAST.code)
     current = read_client_members(ROOT)
     assert "data" in earlier["Client.put"]
     assert earlier.keys() <= current.keys()

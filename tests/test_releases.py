@@ -10,15 +10,15 @@ import yaml
 from dynamo import __version__
 from dynamo.text.releases import release_sort_key
 from tests.live.archives.packing import archive_of, read_manifest
+from tests.live.archives.states import STATE_ARCHIVES
 from tests.support.processes import ROOT
-from tests.support.releases import FIRST, RELEASES, Release
+from tests.support.releases import BY_NAME, FIRST, RELEASES, Release
 from tools.release.checklist import (
-    check_earlier_checklists,
     list_changelog_releases,
     read_release_table,
 )
 
-MISSING = Release("0.0.1", "1" * 40, FIRST.protocol)
+MISSING = Release("0.0.1", "1" * 40)
 
 
 def test_upgrades_are_tested_from_each_release_in_the_manual() -> None:
@@ -27,15 +27,12 @@ def test_upgrades_are_tested_from_each_release_in_the_manual() -> None:
     assert list_changelog_releases(ROOT) == [__version__, RELEASES[-1].name]
 
 
-def test_each_release_keeps_its_checklist() -> None:
-    assert list(check_earlier_checklists(ROOT)) == []
-
-
 def test_each_release_has_written_an_archive() -> None:
-    for release in RELEASES:
-        advice = f"Run `make archives ARGS={release.name}`, and commit the file."
-        assert archive_of(release).exists(), advice
-        assert read_manifest(release).commit == release.commit, advice
+    writers = BY_NAME | {name: release for name, (_, release) in STATE_ARCHIVES.items()}
+    for name, release in writers.items():
+        advice = f"Run `make archives ARGS={name}`, and commit the file."
+        assert archive_of(name).exists(), advice
+        assert read_manifest(name).commit == release.commit, advice
 
 
 def test_releases_are_ordered_by_their_numbers() -> None:

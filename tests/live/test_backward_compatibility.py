@@ -1,10 +1,9 @@
-"""Tests that programs, commands and configuration files of earlier releases work with this one."""
+"""The programs of the last release, and the configuration files of each, work with this one."""
 
 from __future__ import annotations
 
 import ast
 import re
-from functools import cache
 from inspect import signature
 from pathlib import Path
 from runpy import run_path
@@ -20,7 +19,7 @@ from dynamo import __version__
 from dynamo.config import build, load
 from dynamo.node import makeNode
 from tests.support.processes import ROOT, Cluster, free_ports
-from tests.support.releases import RELEASES, SECOND, Release, each_release, run_python
+from tests.support.releases import LAST, RELEASES, Release, each_release, run_python
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -43,9 +42,8 @@ walk(root, "dynamo")
 """
 
 
-@each_release(since=SECOND.protocol, in_ci=RELEASES)
-def test_pip_takes_this_release_for_a_newer_one(release: Release) -> None:
-    earlier = run_path(str(release.code / "dynamo" / "__init__.py"))["__version__"]
+def test_pip_takes_this_release_for_a_newer_one() -> None:
+    earlier = run_path(str(LAST.code / "dynamo" / "__init__.py"))["__version__"]
     assert Version(earlier) < Version(__version__)
 
 
@@ -58,63 +56,57 @@ def test_configuration_files_still_load(release: Release) -> None:
         assert str(load(path, host_name="host").listen.api) == given["listen"]["api"]
 
 
-@each_release(in_ci=RELEASES)
 @pytest.mark.parametrize("program", ["sim", "demo"])
-def test_the_simulator_and_the_demo_keep_their_flags(release: Release, program: str) -> None:
+def test_the_simulator_and_the_demo_keep_their_flags(program: str) -> None:
     def flags(folder: Path) -> set[str]:
         source = (folder / "dynamo" / program / "__main__.py").read_text()
+        source = re.sub(r".*help=argparse.SUPPRESS.*", "", source)  # No manual shows these.
         return set(re.findall(r'add_argument\(\s*"([\w-]+)"', source))
 
-    assert set() < flags(release.code) <= flags(ROOT)
+    assert set() < flags(LAST.code) <= flags(ROOT)
 
 
-@each_release(in_ci=RELEASES)
 @pytest.mark.parametrize("function", [build, load, makeNode])
-def test_the_public_functions_keep_their_arguments(release, function) -> None:
-    sources = "".join(path.read_text() for path in (release.code / "dynamo").rglob("*.py"))
+def test_the_public_functions_keep_their_arguments(function) -> None:
+    sources = "".join(path.read_text() for path in (LAST.code / "dynamo").rglob("*.py"))
     pattern = rf"^def {function.__name__}\((.|\n(?!\n))*?\) -> (Config|Node|IService):"
     parts = ast.walk(ast.parse(f"{re.search(pattern, sources, re.M)[0]} ..."))
     earlier = [each.arg for each in parts if isinstance(each, ast.arg)]
     assert [name for name in signature(function).parameters if name in earlier] == earlier
 
 
-@cache
 def list_commands(code: Path) -> list[str]:
     return run_python(code, "-c", LIST_COMMANDS).splitlines()
 
 
-@each_release(since=SECOND.protocol, in_ci=RELEASES)
-def test_the_command_keeps_its_subcommands_and_flags(release: Release) -> None:
-    old = list_commands(release.code)
+def test_the_command_keeps_its_subcommands_and_flags() -> None:
+    old = list_commands(LAST.code)
     new = list_commands(ROOT)
     assert "dynamo ring leave" in old
     assert set(old) - set(new) == set()
 
 
-@cache
 def run_embedded_node(source: str) -> str:
-    """Return the output of an example. Most releases have the same one."""
+    """Return the output of an example."""
     for usual, free in zip((8001, 7001), free_ports(2), strict=True):
         source = source.replace(f"127.0.0.1:{usual}", f"127.0.0.1:{free}")
     with TemporaryDirectory() as folder:
         return run_python(ROOT, "-c", source, folder)
 
 
-@each_release(since=SECOND.protocol, in_ci=RELEASES)
-def test_the_embedded_node_still_runs(release: Release) -> None:
-    printed = run_embedded_node((release.code / "examples" / "embedded_node.py").read_text())
+def test_the_embedded_node_still_runs() -> None:
+    printed = run_embedded_node((LAST.code / "examples" / "embedded_node.py").read_text())
     assert printed.endswith("stored by a program that is its own server")
 
 
-@each_release(since=SECOND.protocol, in_ci=RELEASES)
 @pytest_twisted.ensureDeferred
-async def test_earlier_clients_work_with_this_node(release: Release, tmp_path: Path) -> None:
+async def test_the_clients_of_the_last_release_work_with_this_node(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, ["n1"], seeds=[])
     url, home = cluster["n1"].url, str(tmp_path)
 
     def run(*arguments: str) -> str:
         given = {"NODE": url, "DYNAMO_NODE": url, "HOME": home, "XDG_CONFIG_HOME": home}
-        return run_python(release.code, *arguments, **given)
+        return run_python(LAST.code, *arguments, **given)
 
     try:
         await cluster.start()

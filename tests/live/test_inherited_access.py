@@ -10,9 +10,8 @@ import pytest
 import pytest_twisted
 import yaml
 
-from dynamo.kernel.wire.protocol import RELEASE_0_6
 from tests.support.processes import POLL_S, TWISTD, Cluster, NoAnswer, until
-from tests.support.releases import Release, each_release
+from tests.support.releases import LAST
 
 pytestmark = pytest.mark.live
 
@@ -63,11 +62,9 @@ async def test_a_rebuilt_node_restarts_with_keys(tmp_path: Path, processes: int)
     await check_replacement(cluster, processes)
 
 
-@each_release(since=RELEASE_0_6, before=RELEASE_0_6 + 1)
+@pytest.mark.long
 @pytest_twisted.ensureDeferred
-async def test_a_rebuilt_node_learns_of_keys_from_an_older_release(
-    tmp_path: Path, release: Release
-) -> None:
+async def test_a_rebuilt_node_learns_of_keys_from_the_last_release(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path, ("n1", "n2"), SETTINGS, token="root.root-secret")
-    cluster["n1"].code = release.code
+    cluster["n1"].code = LAST.code
     await check_replacement(cluster, 1)

@@ -1,4 +1,4 @@
-"""Tests of the upgrade from each earlier release, node by node, and of the way back."""
+"""Tests of the upgrade from each release at once, and from the last node by node and back."""
 
 from __future__ import annotations
 
@@ -9,22 +9,19 @@ import signal
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
+from itertools import product
 from pathlib import Path
-from shutil import rmtree
 from typing import Any
 
 import pytest
 import pytest_twisted
 
-from dynamo.kernel.wire.protocol import CONDITIONAL_WRITES, RETAINED_BUCKETS
 from tests.support.checked_load import CheckedLoad
 from tests.support.processes import ROOT, Answer, Cluster, Process, free_ports, until
-from tests.support.releases import FIRST, SECOND, Release, each_release, old_nodes
+from tests.support.releases import LAST, Release, each_release
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
-RING_CHANGE_S = 330.0
-"""Release 0.4.0 waits for 60 s whenever a file is overwritten while it is being copied."""
 NAMES = ("n1", "n2", "n3", "n4")
 BUCKETS = {
     "plain": {},
@@ -122,7 +119,7 @@ class Upgrade:
     async def use_conditions(self, release: Release) -> None:
         """Replace one file under a condition through each node, if `release` can do that."""
         path = "/v1/buckets/latest/objects/lock"
-        for node in self.cluster.nodes if release.protocol >= CONDITIONAL_WRITES else ():
+        for node in self.cluster.nodes if release.is_at_least("0.2.0") else ():
             found, body = await self.cluster.ask(node, "GET", path), self.files.get(path)
             assert body in (None, found.body)
             condition = {"If-Match": found.headers["etag"]} if body else {"If-None-Match": "*"}
@@ -167,7 +164,7 @@ class Upgrade:
         node.code = code
         node.start()
         await self.cluster.together()
-        await self.cluster.steady(RING_CHANGE_S)
+        await self.cluster.steady()
         await self.cluster.no_hints()
         self.load.nodes.append(node.name)
         await self.load.more(30)
@@ -182,16 +179,7 @@ class Upgrade:
         """Let a node hand over its files and end."""
         await self.load.drain(name)
         await self.ask(202, name, "POST", "/v1/cluster/leave")
-        assert await self.cluster[name].ended(RING_CHANGE_S) == 0
-
-    async def go_back(self, name: str, release: Release, code: Path) -> None:
-        """Give a node its earlier release, as docs/guides/upgrading.md says."""
-        if release != FIRST:
-            await self.restart(name, code)
-            return
-        await self.leave(name)
-        rmtree(self.cluster[name].data_dir)
-        await self.start(self.cluster[name], code)
+        assert await self.cluster[name].ended() == 0
 
     async def pause_and_check(self) -> None:
         await self.load.stop()
@@ -253,22 +241,20 @@ async def running(
         await cluster.close()
 
 
-async def upgrade_all(
-    upgrade: Upgrade, release: Release, upgrade_node: Callable[[str], Awaitable[None]]
-) -> None:
+async def upgrade_all(upgrade: Upgrade, upgrade_node: Callable[[str], Awaitable[None]]) -> None:
     """Call `upgrade_node` for each node, and check the responses before, halfway and after."""
     before = await upgrade.describe_answers("n1")
-    await upgrade.use_conditions(release)
+    await upgrade.use_conditions(LAST)
     for name in NAMES[:2]:
         await upgrade_node(name)
     await upgrade.store("between")
     await upgrade.change_buckets()
-    await upgrade.use_conditions(release)
+    await upgrade.use_conditions(LAST)
     assert before - await upgrade.describe_answers("n1") == set()
     for name in NAMES[2:]:
         await upgrade_node(name)
     await upgrade.use_contexts()
-    await upgrade.use_conditions(release)
+    await upgrade.use_conditions(LAST)
     assert before - await upgrade.describe_answers("n1") == set()
 
 
@@ -295,38 +281,30 @@ async def test_files_tokens_and_responses_survive_an_upgrade_of_all_nodes_at_onc
         assert before - await upgrade.describe_answers("n1") == set()
 
 
-@each_release()
 @pytest_twisted.ensureDeferred
-async def test_clients_notice_neither_an_upgrade_nor_a_downgrade(
-    tmp_path: Path, release: Release
-) -> None:
+async def test_clients_notice_neither_an_upgrade_nor_a_downgrade(tmp_path: Path) -> None:
     """The downgrade also keeps the files that have one replica."""
-    async with running(tmp_path, release.code) as upgrade:
-        await upgrade_all(upgrade, release, partial(upgrade.restart, code=ROOT))
+    async with running(tmp_path, LAST.code) as upgrade:
+        await upgrade_all(upgrade, partial(upgrade.restart, code=ROOT))
         await upgrade.pause_and_check()
-        if release.protocol < RETAINED_BUCKETS:
-            await upgrade.ask(204, "n1", "POST", "/v1/deleted-buckets/asked/purge")
         await upgrade.store("new")
         for name in NAMES:
-            await upgrade.go_back(name, release, release.code)
+            await upgrade.restart(name, LAST.code)
 
 
-@each_release()
 @pytest_twisted.ensureDeferred
 async def test_clients_and_s3_uploads_do_not_notice_an_upgrade_with_a_secret(
-    tmp_path: Path, release: Release
+    tmp_path: Path,
 ) -> None:
     """Each multipart upload begins before a node's upgrade, and ends after it.
 
-    Before its own upgrade, the last old member restarts, and another member is downgraded. Members
-    of the first release are the only ones that talk without TLS.
+    Before its own upgrade, the last old member restarts, and another member is downgraded.
     """
-    has_s3 = release != FIRST
     ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
     own = {name: {"listen": {"s3": f"127.0.0.1:{port}"}} for name, port in ports.items()}
     versions: dict[str, bytes] = {}
 
-    async with running(tmp_path, release.code, SECRET, own if has_s3 else None) as upgrade:
+    async with running(tmp_path, LAST.code, SECRET, own) as upgrade:
 
         async def s3(node: str, method: str, path: str, body: bytes = b"") -> Answer:
             url = f"http://127.0.0.1:{ports[node]}/kept{path}"
@@ -350,24 +328,22 @@ async def test_clients_and_s3_uploads_do_not_notice_an_upgrade_with_a_secret(
 
         async def upgrade_node(name: str) -> None:
             if name == NAMES[-1]:
-                await upgrade.restart(name, release.code)
-                await upgrade.go_back("n1", release, release.code)
+                await upgrade.restart(name, LAST.code)
+                await upgrade.restart("n1", LAST.code)
                 await upgrade.use_contexts("downgraded")
                 await upgrade.pause_and_check()
                 await upgrade.restart("n1", ROOT)
-            await (upgrade_during_upload(name) if has_s3 else upgrade.restart(name, ROOT))
+            await upgrade_during_upload(name)
 
-        if has_s3:
-            await s3("n1", "PUT", "")
-            await s3("n2", "PUT", "?versioning", VERSIONING)
+        await s3("n1", "PUT", "")
+        await s3("n2", "PUT", "?versioning", VERSIONING)
         await upgrade.store("downgraded")
-        await upgrade_all(upgrade, release, upgrade_node)
+        await upgrade_all(upgrade, upgrade_node)
 
 
-@each_release()
 @pytest_twisted.ensureDeferred
-async def test_the_ring_changes_while_releases_are_mixed(tmp_path: Path, release: Release) -> None:
-    old = release.code
+async def test_the_ring_changes_while_releases_are_mixed(tmp_path: Path) -> None:
+    old = LAST.code
     async with running(tmp_path, old) as upgrade:
         cluster = upgrade.cluster
         await upgrade.restart("n1", ROOT)
@@ -381,85 +357,28 @@ async def test_the_ring_changes_while_releases_are_mixed(tmp_path: Path, release
         await upgrade.use_contexts()
 
 
-@old_nodes
-@pytest.mark.parametrize("asked", ["n1", "n2"], ids=["new", "old"])
+@pytest.mark.needs("linux")
 @pytest_twisted.ensureDeferred
-async def test_a_dead_member_is_removed_beside_the_first_release(
-    tmp_path: Path, asked: str
-) -> None:
-    """That release does not say in its layouts which members were removed."""
-    cluster = Cluster(tmp_path, settings=settings_of())
-    cluster["n2"].code = cluster["n3"].code = FIRST.code
-    try:
-        await cluster.start()
-        await cluster.steady()
-        assert (await cluster.ask("n1", "PUT", "/v1/buckets/one", b'{"n": 1}')).status == 201
-        cluster.nodes.pop("n3").kill()
-        for name in cluster.nodes:
-            await cluster.sees(name, "n3", "dead")
-        body = b'{"name": "n3", "force": true}'
-        if asked == "n1":  # This release needs consent to give up the files with n=1.
-            assert (await cluster.ask(asked, "POST", "/v1/cluster/remove", body)).status == 409
-            body = b'{"name": "n3", "force": true, "accept_loss": true}'
-        assert (await cluster.ask(asked, "POST", "/v1/cluster/remove", body)).status == 202
-        await cluster.steady()
-        assert set(await cluster.members("n1")) == {"n1", "n2"}
-    finally:
-        await cluster.close()
+async def test_erasure_coding_and_several_processes_continue_under_writes(tmp_path: Path) -> None:
+    """A file is stored before each restart of the upgrade and of the rollback."""
+    bucket, size, paths = "/v1/buckets/coded", 1_100_000, []
 
+    async with running(tmp_path, LAST.code, own={"n1": {"node": {"processes": 2}}}) as upgrade:
 
-@each_release(before=CONDITIONAL_WRITES)
-@pytest_twisted.ensureDeferred
-async def test_conditional_writes_wait_for_the_full_upgrade_and_bar_downgrade(
-    tmp_path: Path, release: Release
-) -> None:
-    old, path = release.code, "/v1/buckets/latest/objects/once"
-    async with running(tmp_path, old) as upgrade:
-        cluster, n4 = upgrade.cluster, upgrade.cluster["n4"]
-        for name in NAMES:
-            if name != "n1":
-                await upgrade.ask(501, "n1", "PUT", path, b"first", {"If-None-Match": "*"})
-            await upgrade.restart(name, ROOT)
-        await upgrade.ask(200, "n1", "PUT", path, b"first", {"If-None-Match": "*"})
-        upgrade.files[path] = b"first"
-        assert (await upgrade.ask(200, "n1", "GET", "/v1/cluster")).json()["oldest_protocol"] == 3
+        async def is_coded() -> bool:
+            status = (await upgrade.ask(200, "n2", "GET", f"{bucket}/code")).json()
+            return (status["coded_bytes"], status["waiting_bytes"]) == (size * len(paths), 0)
 
-        await upgrade.leave("n4")
-        rmtree(n4.data_dir)
-        n4.code = old
-        n4.start()
-
-        async def is_refused() -> bool:
-            told = await cluster.ask("n1", "GET", "/v1/problems")
-            return b"would damage data" in told.body
-
-        await until(is_refused, "n1 says why n4 cannot join")
-        await upgrade.load.more(60)
-        assert (await cluster.ask("n4", "GET", path)).status == 503
-        n4.kill()
-        await upgrade.start(n4, ROOT)
-
-
-@old_nodes
-@pytest_twisted.ensureDeferred
-async def test_a_member_that_is_down_does_not_count_as_a_release_before_its_own(
-    tmp_path: Path,
-) -> None:
-    """The cluster has run both old releases. No old member answers any more to say so."""
-    cluster = Cluster(tmp_path, settings=settings_of())
-    try:
-        for code in (FIRST.code, SECOND.code):
-            for node in cluster.nodes.values():
-                node.code = code
-            await cluster.start()
-            await cluster.steady()
-            for node in cluster.nodes.values():
-                node.kill()
-        for name in ("n1", "n2"):
-            cluster[name].code = ROOT
-            cluster[name].start()
-        await cluster.together("n1", "n2")
-        made = await cluster.ask("n1", "PUT", "/v1/buckets/b", b'{"public": "read"}')
-        assert made.status == 201, made.body
-    finally:
-        await cluster.close()
+        await upgrade.ask(201, "n2", "PUT", bucket)
+        scheme = b'{"code": "2+1", "after_s": 0, "force": true}'
+        await upgrade.ask(200, "n2", "PUT", f"{bucket}/code", scheme)
+        for code, name in product((ROOT, LAST.code), NAMES):
+            path = f"{bucket}/objects/{len(paths)}"
+            body = random.Random(path).randbytes(size)
+            await upgrade.ask(200, name, "PUT", path, body)
+            upgrade.files[path] = body
+            paths.append(path)
+            await upgrade.restart(name, code)
+            if name in ("n2", "n4"):
+                await until(is_coded, "all files are erasure-coded")
+                await upgrade.pause_and_check()

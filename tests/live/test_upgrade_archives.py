@@ -1,6 +1,7 @@
 """This release opens the data directories and the backup that each earlier release has written.
 
-The clocks continue from the time of the archive, so nothing in it expires.
+The clocks continue from the time of the archive, so nothing in it expires. The node n3, which has
+missed writes and a delete, starts late.
 """
 
 from __future__ import annotations
@@ -16,7 +17,6 @@ import pytest_twisted
 from twisted.internet.threads import deferToThread
 
 from dynamo.cli_support.session import Timing
-from dynamo.kernel.wire import protocol
 from tests.live.archives.contents import (
     CART,
     CODED,
@@ -24,25 +24,27 @@ from tests.live.archives.contents import (
     HUGE,
     INTERRUPTED,
     MIB,
+    MIGRATING,
     SET_ASIDE,
     SIZES,
     UNDELIVERED,
     make_body,
 )
-from tests.live.archives.deployment import ADMIN, PASSPHRASE, Deployment
+from tests.live.archives.deployment import ADMIN, PASSPHRASE, Deployment, continue_clocks
 from tests.live.archives.packing import unpack
 from tests.live.archives.responses import list_facts
-from tests.support.processes import until
-from tests.support.releases import FIRST, RELEASES, SECOND, each_release
+from tests.support.processes import ROOT, until
+from tests.support.releases import RELEASES, each_release
 from tests.support.scripted_node import run_command
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("linux")]
 
-DOWNTIME_S = 60
 UNSTABLE = r"/(context|exact):|/(objects|bytes): \w+$"
 """A context is opaque, and the size of a bucket is an estimate."""
 UNSTABLE_IN_RESTORE = rf"{UNSTABLE}|/versions/\d+/(id|node|clock)\b"
 """A restore writes each sibling anew."""
+FEW_REPLICAS = r"/v1/buckets/(one|huge|pairs)/objects"
+"""The files of these buckets may have no quorum without n3."""
 
 
 async def check_responses(store, exchanges, changing=UNSTABLE):
@@ -51,6 +53,20 @@ async def check_responses(store, exchanges, changing=UNSTABLE):
         facts = list_facts(await store.send("GET", each.path, None, each.headers, each.user))
         expected = {fact for fact in each.facts if not re.match(changing, fact)}
         assert expected - set(facts) == set(), f"{each.user} gets {facts} for {each.path}"
+
+
+async def serve_without_n3(store, exchanges):
+    """Each response is the recorded one, unless the request lacks its quorum and is refused."""
+    for name in ("n1", "n2"):
+        store.cluster[name].start()
+    await store.cluster.together("n1", "n2")
+    await store.wait_for_disks("n1")
+    for each in exchanges:
+        if re.match(FEW_REPLICAS, each.path):
+            answer = await store.send("GET", each.path, None, each.headers, each.user)
+            if answer.status == 503:
+                continue
+        await check_responses(store, [each])
 
 
 async def run(store, *arguments):
@@ -127,12 +143,24 @@ async def restore_set_aside_file(deployment):
     await check_file(deployment.main, SET_ASIDE, make_body(SIZES["chunk"]))
 
 
+async def finish_migration(deployment):
+    assert (
+        await deployment.main.send("DELETE", MIGRATING, user="writer")
+    ).code == "bucket_migrating"
+    assert (await deployment.mirror.ask("far", "PUT", f"{MIGRATING}-last", b"last")).status == 200
+    await deployment.migrate(ROOT, "migrating", "--finish", "--yes")
+    assert (
+        await deployment.main.require("GET", f"{MIGRATING}-last", user="writer")
+    ).body == b"last"
+    await deployment.main.require("DELETE", MIGRATING, user="writer")
+
+
 async def restore_and_continue_backup(deployment):
     folder, spare = str(deployment.folder / "backup"), deployment.spare
     await spare.cluster.start()
     await run(spare, "backup", "restore", folder)
     await check_responses(spare, deployment.manifest.backed_up, UNSTABLE_IN_RESTORE)
-    if deployment.has(protocol.RELEASE_0_6):
+    if deployment.has("0.6.0"):
         await check_logins(spare)
         await check_logins(deployment.main)
     spare.entry.kill()
@@ -146,14 +174,15 @@ async def read_without_a_fragment(deployment):
 
 
 STEPS = (
-    (FIRST.protocol, resolve_siblings),
-    (SECOND.protocol, complete_upload),
-    (protocol.CONDITIONAL_WRITES, write_conditionally),
-    (protocol.HOSTS_AND_FEEDS, continue_feed),
-    (protocol.RETAINED_BUCKETS, undelete_bucket),
-    (protocol.RELEASE_0_7, restore_set_aside_file),
-    (protocol.CODED_FILES, restore_and_continue_backup),
-    (protocol.CODED_FILES, read_without_a_fragment),
+    ("first", resolve_siblings),
+    ("0.1.0", complete_upload),
+    ("0.2.0", write_conditionally),
+    ("0.3.0", continue_feed),
+    ("0.5.0", undelete_bucket),
+    ("0.7.0", restore_set_aside_file),
+    ("0.13.0", finish_migration),
+    ("0.4.0", restore_and_continue_backup),
+    ("0.4.0", read_without_a_fragment),
 )
 
 
@@ -163,17 +192,16 @@ async def test_all_stored_data_is_read_and_unfinished_work_continues(
     tmp_path, monkeypatch, release
 ):
     monkeypatch.setattr(hashlib, "scrypt", cache(hashlib.scrypt))  # For three backup commands.
-    manifest = unpack(release, tmp_path)
+    manifest = unpack(release.name, tmp_path)
     deployment = Deployment(release, tmp_path, manifest)
     store = deployment.main
 
     async with deployment.reserved():
-        offset_s = manifest.stopped_at + DOWNTIME_S - time.time()
-        for node in deployment.nodes:
-            node.fork_options.clock_offset_s = offset_s
-        if deployment.has(protocol.HOSTS_AND_FEEDS):
+        continue_clocks(deployment.nodes, manifest)
+        if deployment.has("0.3.0"):
             await deployment.mirror.start()
-        await store.cluster.start()
+        await serve_without_n3(store, manifest.stored)
+        store.cluster["n3"].start()
         await store.wait_for_members()
         await store.cluster.no_hints()
         await wait_for_redundancy(store)

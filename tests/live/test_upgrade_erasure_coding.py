@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from dynamo.kernel.wire.protocol import CODED_FILES
 from tests.support.processes import ROOT, Cluster, until
 from tests.support.releases import Release, each_release
 
@@ -18,9 +17,9 @@ BUCKET = "/v1/buckets/photos"
 CODE = b'{"code": "2+1", "after_s": 0, "force": true}'
 
 
-@each_release(before=CODED_FILES)
+@each_release(before="0.4.0")
 @pytest_twisted.ensureDeferred
-async def test_old_files_are_coded_once_all_nodes_are_new(tmp_path: Path, release: Release) -> None:
+async def test_old_files_are_coded_after_the_upgrade(tmp_path: Path, release: Release) -> None:
     cluster = Cluster(tmp_path, settings={"cluster": {"partitions": 16}})
     rng, code = random.Random(1), release.code
     files = {f"{BUCKET}/objects/{size}": rng.randbytes(size) for size in (2_500_000, 4_000_000)}
@@ -41,11 +40,9 @@ async def test_old_files_are_coded_once_all_nodes_are_new(tmp_path: Path, releas
         for path, body in files.items():
             assert (await cluster.ask("n1", "PUT", f"{path}?w=3", body)).status == 200
         for node in cluster.nodes.values():
-            assert node.name == "n1" or not await is_set()
             node.kill()
             node.code = ROOT
-            node.start()
-            await cluster.together()
+        await cluster.start()
         await until(is_set, "the code is taken")
         await until(is_coded, "the file is coded")
         cluster["n3"].kill()

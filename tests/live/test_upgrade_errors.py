@@ -1,4 +1,4 @@
-"""Errors mean the same to this release as to 0.11.0, which states some facts only in words."""
+"""Errors mean the same to this release as to the last."""
 
 from __future__ import annotations
 
@@ -11,12 +11,11 @@ import pytest_twisted
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import REAL_TIME, NodeClient
 from dynamo.client.node_list import NodeList
-from dynamo.kernel.wire.protocol import RELEASE_0_11
 from tests.support.processes import ROOT, Cluster
-from tests.support.releases import each_release, run_python
+from tests.support.releases import LAST, run_python
 from tests.support.scripted_node import Reply, scripted_node
 
-pytestmark = [pytest.mark.live, each_release(since=RELEASE_0_11, before=RELEASE_0_11 + 1)]
+pytestmark = [pytest.mark.live, pytest.mark.long]
 
 COMPARED_TEXTS = """
 from dynamo.kernel.membership.layout.progress import DISK_BLOCKER
@@ -26,14 +25,14 @@ print(repr((DISK_BLOCKER, DISK_FULL_MESSAGE, SANDBOX_FAULT)))
 """
 
 
-def test_the_texts_that_peers_compare_are_unchanged(release):
-    assert run_python(ROOT, "-c", COMPARED_TEXTS) == run_python(release.code, "-c", COMPARED_TEXTS)
+def test_the_texts_that_peers_compare_are_unchanged():
+    assert run_python(ROOT, "-c", COMPARED_TEXTS) == run_python(LAST.code, "-c", COMPARED_TEXTS)
 
 
 @pytest_twisted.ensureDeferred
-async def test_an_error_has_the_same_subject_on_an_old_node(tmp_path, release):
+async def test_an_error_has_the_same_subject_on_an_old_node(tmp_path):
     cluster = Cluster(tmp_path, ["new", "old", "n3"], {"cluster": {"partitions": 16}})
-    cluster["old"].code = release.code
+    cluster["old"].code = LAST.code
 
     def check(subject, *request, **options):
         for node in ("new", "old"):
@@ -42,7 +41,7 @@ async def test_an_error_has_the_same_subject_on_an_old_node(tmp_path, release):
             with closing(client), pytest.raises(Failure) as raised:
                 client.request(*request, **options)
             assert raised.value.subject == subject, raised.value
-            assert ("subject" in json.loads(raised.value.document)) == (node == "new")
+            assert json.loads(raised.value.document)["subject"] == subject
 
     try:
         await cluster.start()

@@ -14,11 +14,19 @@ import pytest
 import pytest_twisted
 from twisted.web.server import Site
 
-from dynamo.kernel.wire.protocol import HOSTS_AND_FEEDS
 from tests.support.live_webhook import Webhook
-from tests.support.processes import ROOT, Answer, Cluster, Process, free_ports, reactor, until
+from tests.support.processes import (
+    ROOT,
+    Answer,
+    Cluster,
+    Process,
+    free_ports,
+    gather,
+    reactor,
+    until,
+)
 from tests.support.receiver import notification, rule
-from tests.support.releases import Release, each_release
+from tests.support.releases import LAST, Release, each_release
 
 pytestmark = [pytest.mark.live, pytest.mark.needs("linux")]
 
@@ -80,6 +88,13 @@ class Sites:
             await self._count(node)
             changed |= {kept: True, gone: False}
         return changed
+
+    async def change_delivered_files(self) -> None:
+        """The mirror must take the copies of the earlier release for its own."""
+        self.files |= {"delivered/n1": None, "delivered/n3": b"new"}
+        await self.ask(204, "n2", "DELETE", f"{BUCKET}/objects/delivered/n1")
+        await self.ask(200, "n2", "PUT", f"{BUCKET}/objects/delivered/n3", b"new")
+        await self.wait_for_copies()
 
     async def _count(self, node: str) -> None:
         """Replace the file "counter" under a condition. Those that were true before must fail."""
@@ -146,14 +161,13 @@ async def running(
 
 @pytest.mark.long
 @pytest.mark.parametrize("has_versions", [True, False])
-@each_release(since=HOSTS_AND_FEEDS)
 @pytest_twisted.ensureDeferred
 async def test_feeds_deliveries_and_conditions_continue_where_they_were(
-    tmp_path: Path, release: Release, has_versions: bool
+    tmp_path: Path, has_versions: bool
 ) -> None:
     """Both targets are away when the upgrade begins, so the earlier release leaves them work."""
     webhook = Webhook()
-    async with running(tmp_path, release.code, webhook, has_versions) as sites:
+    async with running(tmp_path, LAST.code, webhook, has_versions) as sites:
         here, far = sites.here, sites.there["far"]
         first = (await sites.ask(200, "n1", "GET", f"{BUCKET}/changes")).json()["next"]
         delivered = await sites.change("delivered")
@@ -186,11 +200,7 @@ async def test_feeds_deliveries_and_conditions_continue_where_they_were(
         far.code = ROOT
         await sites.there.start()
         await sites.change("both-new")
-        # The mirror must take the copies of the earlier release for its own.
-        sites.files |= {"delivered/n1": None, "delivered/n3": b"new"}
-        await sites.ask(204, "n2", "DELETE", f"{BUCKET}/objects/delivered/n1")
-        await sites.ask(200, "n2", "PUT", f"{BUCKET}/objects/delivered/n3", b"new")
-        await sites.wait_for_copies()
+        await sites.change_delivered_files()
         for number, (key, body) in enumerate(sites.files.items()):
             status, node = 404 if body is None else 200, NAMES[number % len(NAMES)]
             answer = await sites.ask(status, node, "GET", f"{BUCKET}/objects/{key}")
@@ -199,12 +209,9 @@ async def test_feeds_deliveries_and_conditions_continue_where_they_were(
 
 
 @pytest.mark.long
-@each_release(since=HOSTS_AND_FEEDS)
 @pytest_twisted.ensureDeferred
-async def test_downgrade_keeps_feeds_deliveries_and_conditions(
-    tmp_path: Path, release: Release
-) -> None:
-    webhook, old = Webhook(), release.code
+async def test_downgrade_keeps_feeds_deliveries_and_conditions(tmp_path: Path) -> None:
+    webhook, old = Webhook(), LAST.code
     async with running(tmp_path, old, webhook) as sites:
         first = (await sites.ask(200, "n1", "GET", f"{BUCKET}/changes")).json()["next"]
         everything: dict[str, bool] = {}
@@ -215,3 +222,31 @@ async def test_downgrade_keeps_feeds_deliveries_and_conditions(
             await sites.wait_for_copies()
         assert (await sites.read_feed("n3", first))[0] == everything
         assert {key: is_there for key, (_, is_there) in webhook.told.items()} == everything
+
+
+@pytest.mark.parametrize("has_versions", [True, False])
+@each_release(since="0.3.0", before=LAST.name)
+@pytest_twisted.ensureDeferred
+async def test_deliveries_continue_after_an_upgrade_of_all_nodes_at_once(
+    tmp_path: Path, release: Release, has_versions: bool
+) -> None:
+    webhook = Webhook()
+    async with running(tmp_path, release.code, webhook, has_versions) as sites:
+        first = (await sites.ask(200, "n1", "GET", f"{BUCKET}/changes")).json()["next"]
+        everything = await sites.change("delivered")
+        await sites.wait_for_copies()
+        webhook.is_up = False
+        await stop(sites.there["far"])
+        everything |= await sites.change("waiting")
+        await gather(map(stop, sites.here.nodes.values()))
+
+        webhook.is_up = True
+        for cluster in (sites.there, sites.here):
+            for node in cluster.nodes.values():
+                node.code = ROOT
+            await cluster.start()
+        everything |= await sites.change("new")
+        await sites.wait_for_copies()
+        assert (await sites.read_feed("n3", first))[0] == everything
+        assert {key: is_there for key, (_, is_there) in webhook.told.items()} == everything
+        await sites.change_delivered_files()

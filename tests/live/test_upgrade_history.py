@@ -1,4 +1,7 @@
-"""Clusters that were restored, have merged or have set-aside files upgrade and roll back."""
+"""Upgrades of clusters that were restored, have merged or have set-aside files.
+
+The last release is upgraded node by node, and rolled back. The others are upgraded at once.
+"""
 
 from __future__ import annotations
 
@@ -10,16 +13,15 @@ import pytest
 import pytest_twisted
 from twisted.internet.threads import deferToThread
 
-from dynamo.kernel.wire.protocol import JUDGED_MEETINGS, RELEASE_0_8
 from tests.live.test_upgrade_features import stop
 from tests.live.test_upgrade_recovery import BUCKET, delete_and_purge, list_set_aside
-from tests.live.test_upgrade_rollback import require, switch
+from tests.live.test_upgrade_rollback import require, switch, upgrade_at_once
 from tests.live.test_upgrade_storage import check, running
 from tests.support.processes import ASK_S, ROOT, Cluster, gather, until
-from tests.support.releases import BY_NAME, each_release, old_nodes
+from tests.support.releases import BY_NAME, LAST, each_release, old_nodes
 from tests.support.scripted_node import run_command
 
-pytestmark = [pytest.mark.live, pytest.mark.long, each_release(since=RELEASE_0_8)]
+pytestmark = [pytest.mark.live, pytest.mark.long, each_release(since="0.8.0")]
 
 SETTINGS = {"cluster": {"partitions": 8}, "limits": {"request_timeout": ASK_S}}
 STRICT = b'{"conflicts": "latest", "quorum": "strict"}'
@@ -74,10 +76,17 @@ async def restore_snapshots(cluster, code, *names):
     await wait_for_recovery(cluster)
 
 
-async def switch_in_turn(cluster, code, files):
-    """Restart each node with `code`, and read `files` through it. Then add to them."""
+def list_targets(release):
+    return (ROOT, release.code) if release == LAST else (ROOT,)
+
+
+async def switch_nodes(cluster, release, code, files):
+    """Restart the nodes with `code`, and read `files` through each. Then add to them."""
+    if release != LAST:
+        await upgrade_at_once(cluster)
     for name, node in cluster.nodes.items():
-        await switch(node, code)
+        if release == LAST:
+            await switch(node, code)
         await wait_for_recovery(cluster)
         await check(cluster, name, files)
     files |= await store(cluster, "n1", f"added-{len(files)}")
@@ -101,8 +110,8 @@ async def test_a_restored_cluster_keeps_its_erasure_coded_files(tmp_path, releas
         await restore_snapshots(cluster, release.code, *cluster.nodes)
         await require(cluster, "DELETE", "/v1/snapshot/hold")
 
-        for code in (ROOT, release.code):
-            await switch_in_turn(cluster, code, files)
+        for code in list_targets(release):
+            await switch_nodes(cluster, release, code, files)
             for name, path in product(cluster.nodes, deleted_files):
                 assert (await cluster.ask(name, "GET", path)).status == 404
 
@@ -134,14 +143,14 @@ async def test_a_merged_cluster_keeps_the_files_of_both_sides(tmp_path, release)
             files |= await store(cluster, name, name)
         newcomer.configure(seeds)
         await switch(newcomer, release.code)
-        if release.protocol >= JUDGED_MEETINGS:
+        if release.is_at_least("0.10.0"):
             await until(consent, "the stores have met, and the operator has merged them")
         await wait_for_recovery(cluster)
         await until(has_all_files, "the buckets have merged")
         await encode(cluster)
 
-        for code in (ROOT, release.code):
-            await switch_in_turn(cluster, code, files)
+        for code in list_targets(release):
+            await switch_nodes(cluster, release, code, files)
 
 
 @old_nodes
@@ -170,8 +179,8 @@ async def test_set_aside_files_are_restored_after_the_upgrade_or_the_rollback(tm
         await until(is_set_aside, "n3 has set the deleted files aside")
         await wait_for_recovery(cluster)
 
-        for label, code in (("upgrade", ROOT), ("rollback", release.code)):
-            await switch_in_turn(cluster, code, files)
+        for label, code in zip(groups, list_targets(release), strict=False):
+            await switch_nodes(cluster, release, code, files)
             assert await list_set_aside(cluster, "n3") == set_aside_paths
             arguments = ("aside", "restore", "n3", "--prefix", f"photos/{label}")
             result = await deferToThread(run_command, *arguments, url=cluster["n1"].url)

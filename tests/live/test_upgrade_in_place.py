@@ -9,10 +9,9 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from dynamo.kernel.wire.protocol import CODED_FILES
 from tests.live.test_hosts import children, running
 from tests.support.processes import ROOT, TWISTD, Cluster, until
-from tests.support.releases import Release, each_release
+from tests.support.releases import LAST
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("linux")]
 
@@ -35,12 +34,11 @@ async def kill_and_read_back(cluster: Cluster, index: int) -> None:
     await until(is_back, f"process {index} serves its files again")
 
 
-@each_release(since=CODED_FILES)
 @pytest_twisted.ensureDeferred
-async def test_an_old_supervisor_starts_new_processes(release: Release, tmp_path: Path) -> None:
+async def test_an_old_supervisor_starts_new_processes(tmp_path: Path) -> None:
     settings = {"node": {"processes": 2}, "cluster": {"partitions": 16}}
     cluster = Cluster(tmp_path, ["n1"], settings)
-    cluster["n1"].code = code = release.unpack(tmp_path)
+    cluster["n1"].code = code = LAST.unpack(tmp_path)
     cluster["n1"].command = TWISTD
     async with running(cluster):
         for path, body in FILES.items():

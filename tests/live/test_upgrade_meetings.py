@@ -8,9 +8,8 @@ from pathlib import Path
 import pytest
 import pytest_twisted
 
-from dynamo.kernel.wire.protocol import JUDGED_MEETINGS, RECONCILED_MERGES, RELEASE_0_11
 from tests.support.processes import START_S, Cluster, until
-from tests.support.releases import Release, each_release
+from tests.support.releases import LAST
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -43,38 +42,12 @@ async def await_collision(cluster: Cluster, name: str) -> None:
     await until(is_logged, f"{name} reports the collision", START_S)
 
 
-@pytest.mark.parametrize(("older", "newer"), [("n1", "n2"), ("n2", "n1")])
-@each_release(since=RECONCILED_MERGES, before=JUDGED_MEETINGS)
 @pytest_twisted.ensureDeferred
-async def test_an_earlier_release_merges_nothing_even_with_consent(
-    tmp_path: Path, release: Release, older: str, newer: str
+async def test_a_refusal_of_the_last_release_outlasts_the_upgrade_until_consent(
+    tmp_path: Path,
 ) -> None:
     cluster = Cluster(tmp_path, ("n1", "n2"), seeds=())
-    cluster[older].code = release.code
-    try:
-        await collide(cluster)
-        await await_collision(cluster, newer)
-        refusal = await cluster.ask(newer, "POST", "/v1/cluster/merge", b'{"keep": "n1"}')
-        assert (refusal.status, f"Upgrade {older}" in refusal.json()["detail"]) == (409, True)
-        assert list(await cluster.members("n1")) == ["n1"]
-        assert (await cluster.ask("n1", "GET", FILE)).body == b"n1"
-        await restart(cluster, "n2")
-        await cluster.ready("n2")
-        for name, other in (("n1", "n2"), ("n2", "n1")):
-            assert (await cluster.ask(name, "GET", FILE)).body == name.encode()
-            assert (await cluster.ask(name, "GET", f"/v1/buckets/{other}")).status == 404
-        assert cluster.tracebacks() == ""
-    finally:
-        await cluster.close()
-
-
-@each_release(since=JUDGED_MEETINGS)
-@pytest_twisted.ensureDeferred
-async def test_a_refusal_of_an_earlier_release_outlasts_the_upgrade_until_consent(
-    tmp_path: Path, release: Release
-) -> None:
-    cluster = Cluster(tmp_path, ("n1", "n2"), seeds=())
-    cluster["n2"].code = release.code
+    cluster["n2"].code = LAST.code
     try:
         await collide(cluster)
         for name in cluster.nodes:
@@ -97,14 +70,13 @@ async def test_a_refusal_of_an_earlier_release_outlasts_the_upgrade_until_consen
 
 
 @pytest.mark.parametrize(("older", "newer"), [("n1", "n2"), ("n2", "n1")])
-@each_release(since=RELEASE_0_11)
 @pytest_twisted.ensureDeferred
-async def test_an_earlier_release_does_not_merge_against_a_veto(
-    tmp_path: Path, release: Release, older: str, newer: str
+async def test_the_last_release_does_not_merge_against_a_veto(
+    tmp_path: Path, older: str, newer: str
 ) -> None:
     """n2 and n3 found a store while their seed n1, whose files expire, is down."""
     cluster = Cluster(tmp_path, ("n1", "n2", "n3"), seeds=())
-    cluster[older].code = release.code
+    cluster[older].code = LAST.code
     cluster["n3"].code = cluster["n2"].code
     settings = "/v1/buckets/docs/settings"
     try:

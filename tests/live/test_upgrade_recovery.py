@@ -11,12 +11,11 @@ import pytest_twisted
 from twisted.internet.threads import deferToThread
 
 from dynamo.features.backup.table_reader import SEGMENT_STATES_MAX
-from dynamo.kernel.wire.protocol import RELEASE_0_7, RELEASE_0_8
 from tests.live.test_upgrade_features import stop
-from tests.live.test_upgrade_rollback import TOKEN, command, require, switch
+from tests.live.test_upgrade_rollback import TOKEN, command, require, switch, upgrade_at_once
 from tests.live.test_upgrade_storage import backup, check, running
 from tests.support.processes import ROOT, Cluster, until
-from tests.support.releases import each_release
+from tests.support.releases import LAST, each_release
 from tests.support.scripted_node import run_command
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
@@ -80,7 +79,7 @@ async def list_set_aside(cluster, name):
     return {f"{BUCKET}/objects/{file['key']}" for file in page["files"]}
 
 
-@each_release(since=RELEASE_0_7, before=RELEASE_0_8)
+@each_release(since="0.7.0", before="0.8.0")
 @pytest_twisted.ensureDeferred
 async def test_an_evicted_node_returns_and_set_aside_files_are_restored(tmp_path, release):
     """Release 0.7.0 sets aside all files that were deleted during an eviction."""
@@ -99,11 +98,10 @@ async def test_an_evicted_node_returns_and_set_aside_files_are_restored(tmp_path
         deleted_files = await store_on(cluster, "n3", "deleted")
         evicted_node = await evict_and_delete(cluster, "n3", deleted_files)
 
-        for name, node in cluster.nodes.items():
-            await switch(node, ROOT)
-            await cluster.together()
-            await wait_for_evicted(cluster, ["n3"])
-            assert await list_set_aside(cluster, "n4") == set(set_aside_files)
+        await upgrade_at_once(cluster)
+        await wait_for_evicted(cluster, ["n3"])
+        assert await list_set_aside(cluster, "n4") == set(set_aside_files)
+        for name in cluster.nodes:
             files |= await store_on(cluster, name, f"after-{name}")
         await until(is_reported, "the set-aside files are reported")
         assert "set aside" in await command(cluster, "status")
@@ -121,7 +119,7 @@ async def test_an_evicted_node_returns_and_set_aside_files_are_restored(tmp_path
             assert METADATA.items() <= (await require(cluster, "GET", path)).headers.items()
 
 
-@each_release(since=RELEASE_0_7)
+@each_release(since="0.7.0")
 @pytest_twisted.ensureDeferred
 async def test_a_backup_of_format_2_is_continued_and_keeps_its_revocations(tmp_path, release):
     settings = {"access": "keys", "cluster": {"partitions": 8, "admin_token": TOKEN}}
@@ -161,5 +159,6 @@ async def test_a_backup_of_format_2_is_continued_and_keeps_its_revocations(tmp_p
         await switch(cluster["n1"], ROOT)
         await cluster.together()
         await run_backup(ROOT, cluster, "make")
-        for code in (ROOT, release.code):
-            await run_backup(code, cluster, "check")
+        await run_backup(ROOT, cluster, "check")
+        if release == LAST:
+            await run_backup(LAST.code, cluster, "check")

@@ -1,4 +1,4 @@
-"""What `dynamo doctor` says about a rollback is true of the real releases."""
+"""What `dynamo doctor` says about a rollback is true of the last release."""
 
 from __future__ import annotations
 
@@ -9,30 +9,18 @@ from itertools import product
 
 import pytest
 import pytest_twisted
-import yaml
 from twisted.internet.threads import deferToThread
 
-from dynamo.features.rollback.rules import SETTINGS
-from dynamo.kernel.wire.protocol import IDENTITY_POLICIES, RELEASE_0_6
-from dynamo.text.releases import release_sort_key
 from tests.live.test_upgrade_storage import backup as run_backup
 from tests.live.test_upgrade_storage import running
-from tests.support.processes import ROOT, Cluster, until
-from tests.support.releases import RELEASES, each_release, old_nodes, run_python
+from tests.support.processes import ROOT, Cluster, gather, until
+from tests.support.releases import LAST
 from tests.support.scripted_node import run_command
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 BUCKET = "/v1/buckets/photos"
 TOKEN = "k3Jd9sQ0vXb7Lm2Pz8Rt5Yw1Nc4Hf6Ga"
-LIST_SETTINGS = """
-from msgspec.structs import fields
-from dynamo.config import Config
-for section in fields(Config):
-    for name in getattr(section.type, "__struct_fields__", ()):
-        if section.name != "proxies":
-            print(f"{section.name}.{name}")
-"""
 POLICY = {
     "Version": "2012-10-17",
     "Statement": [
@@ -56,83 +44,42 @@ async def switch(node, code):
     node.start()
 
 
+async def upgrade_at_once(cluster):
+    """Stop all nodes, and start them with this release."""
+    for node in cluster.nodes.values():
+        node.send(signal.SIGTERM)
+        node.code = ROOT
+    await gather(node.ended() for node in cluster.nodes.values())
+    await cluster.start()
+
+
 async def command(cluster, *arguments):
     result = await deferToThread(run_command, *arguments, url=cluster["n1"].url)
     return " ".join(result.stdout.split())
 
 
-async def read_report(cluster, unchecked):
-    """Return the rollback report if exactly these members are unchecked, otherwise None."""
+async def read_complete_report(cluster):
     report = (await require(cluster, "GET", "/v1/rollback")).json()
-    return report if list(report["unchecked"]) == unchecked else None
+    return None if report["unchecked"] else report
 
 
-def test_each_setting_is_attributed_to_the_release_that_added_it():
-    current = run_python(ROOT, "-c", LIST_SETTINGS).split()
-    for release in RELEASES[1:]:
-        known = run_python(release.code, "-c", LIST_SETTINGS).split()
-        later = {
-            name
-            for added_in, names in SETTINGS.items()
-            for name in names
-            if release_sort_key(added_in) > release_sort_key(release.name)
-        }
-        assert {each for each in current if not later & {each, each.split(".")[0]}} == set(known)
-
-
-@old_nodes
 @pytest_twisted.ensureDeferred
-async def test_the_named_release_runs_and_its_predecessor_does_not(tmp_path):
-    code = {release.name: release.code for release in RELEASES}
-    cluster = Cluster(tmp_path, ["n1"], {"cluster": {"partitions": 8}})
-    node = cluster["n1"]
-    configuration = node.conf.read_text()
-
-    async def check(oldest, predecessor):
-        assert f"can run this cluster is {oldest}." in await command(
-            cluster, "doctor", "--rollback"
-        )
-        await switch(node, code[predecessor])
-        assert await node.ended() != 0
-        for each in dict.fromkeys([code.get(oldest, ROOT), ROOT]):
-            await switch(node, each)
-            await cluster.ready("n1")
-            assert (await require(cluster, "GET", f"{BUCKET}/objects/key")).body == b"content"
-
-    async with running(cluster, ROOT):
+async def test_the_named_release_runs_a_cluster_that_this_one_has_created(tmp_path):
+    path = f"{BUCKET}/objects/key"
+    async with running(Cluster(tmp_path, ["n1"], {"cluster": {"partitions": 8}}), ROOT) as cluster:
         await require(cluster, "PUT", BUCKET, b'{"conflicts": "latest", "quorum": "strict"}')
-        await require(cluster, "PUT", f"{BUCKET}/objects/key", b"content")
-        await check("0.1.0", "first")
-        await require(cluster, "PUT", f"{BUCKET}/objects/once", b"", {"If-None-Match": "*"})
-        await check("0.2.0", "0.1.0")
-
-        await require(cluster, "PUT", "/v1/buckets/logs")
-        await require(cluster, "PUT", "/v1/buckets/logs/objects/key", b"")
-        await require(cluster, "DELETE", "/v1/buckets/logs")
-        await require(cluster, "POST", "/v1/deleted-buckets/logs/undelete")
-        assert (await command(cluster, "bucket", "ls")).count("(undeleted)") == 1
-        await check("0.5.0", "0.4.0")
-        await command(cluster, "bucket", "rm", "--purge", "--yes", "logs")
-
-        await require(cluster, "GET", f"{BUCKET}/changes")
-        await require(cluster, "PUT", f"{BUCKET}/objects/changed", b"")
-        await check("0.3.0", "0.2.0")
-        for section, oldest, predecessor in (
-            ({"tls": {"required": True}}, "0.4.0", "0.3.0"),
-            ({"http": {}}, "0.6.0", "0.5.0"),
-        ):
-            node.conf.write_text(json.dumps(yaml.safe_load(configuration) | section))
-            await check(oldest, predecessor)
-        node.conf.unlink()
-        assert "is unknown. note n1 cannot read its configuration" in await command(
-            cluster, "doctor", "--rollback"
-        )
+        await require(cluster, "PUT", path, b"content", {"If-None-Match": "*"})
+        report = await command(cluster, "doctor", "--rollback")
+        assert f"can run this cluster is {LAST.name}." in report
+        for code in (LAST.code, ROOT):
+            await switch(cluster["n1"], code)
+            await cluster.ready("n1")
+            assert (await require(cluster, "GET", path)).body == b"content"
 
 
-@each_release(since=IDENTITY_POLICIES)
 @pytest_twisted.ensureDeferred
-async def test_policies_a_retained_bucket_and_a_backup_survive_an_upgrade(tmp_path, release):
-    old = release.code
+async def test_policies_a_retained_bucket_and_a_backup_survive_an_upgrade(tmp_path):
+    old = LAST.code
     settings = {"access": "keys", "cluster": {"partitions": 8, "admin_token": TOKEN}}
 
     async def backup(code, cluster, subcommand):
@@ -160,15 +107,12 @@ async def test_policies_a_retained_bucket_and_a_backup_survive_an_upgrade(tmp_pa
         await require(cluster, "DELETE", "/v1/buckets/logs", None, owner)
         await backup(old, cluster, "make")
 
-        unable_to_report = ["n2"] if release.protocol < RELEASE_0_6 else []
-        for name, unchecked in (("n1", unable_to_report), ("n2", [])):
+        for name in cluster.nodes:
             await switch(cluster[name], ROOT)
             await cluster.together()
             await check_policy(cluster)
-            report = await until(partial(read_report, cluster, unchecked), f"{name} is checked")
-            assert report["oldest_release"] == (None if unchecked else "0.5.0")
-            codes = {each["code"] for each in report["obstacles"] if each["needs"] == "0.5.0"}
-            assert codes == {"identity_policies", "retained_buckets"}
+            report = await until(partial(read_complete_report, cluster), f"{name} is checked")
+            assert report["oldest_release"] == LAST.name
         await require(cluster, "POST", "/v1/deleted-buckets/logs/undelete")
 
         await switch(cluster["n1"], old)

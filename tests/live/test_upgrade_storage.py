@@ -12,9 +12,8 @@ import pytest
 import pytest_twisted
 from twisted.internet.threads import deferToThread
 
-from dynamo.kernel.wire.protocol import CODED_FILES
 from tests.support.processes import ROOT, Cluster, until
-from tests.support.releases import Release, each_release, run_python
+from tests.support.releases import LAST, run_python
 
 pytestmark = [pytest.mark.live, pytest.mark.long, pytest.mark.needs("linux")]
 
@@ -104,12 +103,11 @@ async def backup(
     )
 
 
-@each_release(since=CODED_FILES)
 @pytest_twisted.ensureDeferred
 async def test_disks_coded_and_compressed_files_and_a_backup_survive_an_upgrade(
-    tmp_path: Path, release: Release
+    tmp_path: Path,
 ) -> None:
-    old, saved, files = release.code, tmp_path / "backup", dict[str, bytes]()
+    old, saved, files = LAST.code, tmp_path / "backup", dict[str, bytes]()
     disks = [tmp_path / "a", tmp_path / "b"]
     for disk in disks:
         disk.mkdir()

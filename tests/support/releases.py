@@ -1,4 +1,7 @@
-"""The earlier releases, with which this one has to work. Their code comes from git's history."""
+"""The earlier releases. This one opens the data of each, and shares a cluster with the last.
+
+Their code comes from git's history.
+"""
 
 from __future__ import annotations
 
@@ -25,12 +28,14 @@ LEFT_OUT = (":!bench", ":!docs", ":!tests")
 
 @attrs.frozen
 class Release:
-    """A build that people may still run."""
+    """A build whose data people may still have."""
 
     name: str
     commit: str
-    protocol: int
-    """The newest version of the protocol that it speaks."""
+
+    def is_at_least(self, name: str) -> bool:
+        """Return True if this is the release `name`, or a later one."""
+        return RELEASES.index(self) >= RELEASES.index(BY_NAME[name])
 
     @property
     def code(self) -> Path:
@@ -82,38 +87,34 @@ def _build(commit: str) -> TemporaryDirectory[str]:
     return temporary
 
 
-FIRST = Release("first", "839110335754845548dfcc684b11dd8c529b66b0", 1)
+FIRST = Release("first", "839110335754845548dfcc684b11dd8c529b66b0")
 """The package `dynamo`. It forwards writes, and has neither S3 nor the command `dynamo`."""
-SECOND = Release("0.1.0", "653158f531b010e8cb9e44b300d6642eaf926716", 2)
 RELEASES = (
     FIRST,
-    SECOND,
-    Release("0.2.0", "66756383825c76ad64458a99583ff8d866c8fc8a", 3),
-    Release("0.3.0", "c36820bcce67656b96b04cfa7c93ca7ff1f4e64e", 4),
-    Release("0.4.0", "fc8be0e1d5db838a9e6d0c987904f04a1cc96c59", 5),
-    Release("0.5.0", "5fe0d2e975dd560ce244b05a210c11cac59fec72", 6),
-    Release("0.6.0", "f9d35ef0d30a4d20a9cb2a54a8c71fad9a0cad77", 7),
-    Release("0.7.0", "0b0cd64efabaebcea7a19f181730ba69695eb058", 8),
-    Release("0.8.0", "3c6f023cbbd037459e5c54adf7377f4fb468441c", 9),
-    Release("0.9.0", "75ecb50c48b87bf619a7aa6bd63b4d5f9b5cd18f", 10),
-    Release("0.10.0", "ba2d5b4bb2120817bf48de7b6899ac4b7b00ae18", 11),
-    Release("0.11.0", "17974e9045c416382e9cf61ab1be419b0fc33b6a", 12),
-    Release("0.12.0", "c2af965f82c060120024b7aa95eda79409897019", 13),
-    Release("0.13.0", "de28d214c71e240486c39c1292a5eed6f6e7c7de", 14),
+    Release("0.1.0", "653158f531b010e8cb9e44b300d6642eaf926716"),
+    Release("0.2.0", "66756383825c76ad64458a99583ff8d866c8fc8a"),
+    Release("0.3.0", "c36820bcce67656b96b04cfa7c93ca7ff1f4e64e"),
+    Release("0.4.0", "fc8be0e1d5db838a9e6d0c987904f04a1cc96c59"),
+    Release("0.5.0", "5fe0d2e975dd560ce244b05a210c11cac59fec72"),
+    Release("0.6.0", "f9d35ef0d30a4d20a9cb2a54a8c71fad9a0cad77"),
+    Release("0.7.0", "0b0cd64efabaebcea7a19f181730ba69695eb058"),
+    Release("0.8.0", "3c6f023cbbd037459e5c54adf7377f4fb468441c"),
+    Release("0.9.0", "75ecb50c48b87bf619a7aa6bd63b4d5f9b5cd18f"),
+    Release("0.10.0", "ba2d5b4bb2120817bf48de7b6899ac4b7b00ae18"),
+    Release("0.11.0", "17974e9045c416382e9cf61ab1be419b0fc33b6a"),
+    Release("0.12.0", "c2af965f82c060120024b7aa95eda79409897019"),
+    Release("0.13.0", "de28d214c71e240486c39c1292a5eed6f6e7c7de"),
 )
 BY_NAME = {release.name: release for release in RELEASES}
-RECENT = RELEASES[-2:]
 LAST = RELEASES[-1]
 
 old_nodes = pytest.mark.repetition(reason="It runs nodes of a release before the last.")
 
 
 def each_release(
-    since: int = FIRST.protocol,
-    before: int = sys.maxsize,
-    in_ci: Container[Release] = (LAST,),
+    since: str = FIRST.name, before: str = "", in_ci: Container[Release] = (LAST,)
 ) -> pytest.MarkDecorator:
-    """Run a test of the second tier with each `release` whose protocol is in this range.
+    """Run a test of the second tier with each `release` in this range of names.
 
     CI runs those `in_ci`, and the others are repetitions. Only a test that starts no old node may
     pass that argument, because its cost grows with each release.
@@ -122,7 +123,7 @@ def each_release(
     cases = [
         pytest.param(each, id=each.name, marks=[long] if each in in_ci else [long, old_nodes])
         for each in RELEASES
-        if since <= each.protocol < before
+        if each.is_at_least(since) and not (before and each.is_at_least(before))
     ]
     return pytest.mark.parametrize("release", cases)
 

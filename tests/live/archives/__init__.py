@@ -5,6 +5,8 @@
     deployment  the nodes that write or open an archive
     packing     the archive and its manifest
     responses   the responses that later releases must repeat
+    states      small clusters that were stopped in a rare state, such as a ring change
 
-The archives are in `files`, and `tests/live/test_upgrade_archives.py` opens them.
+The archives are in `files`, and are opened by `tests/live/test_upgrade_archives.py` and
+`tests/live/test_upgrade_states.py`.
 """

@@ -14,7 +14,8 @@ from twisted.internet.task import react
 from tests.live.archives.contents import Contents
 from tests.live.archives.deployment import DISKS, Deployment, stop
 from tests.live.archives.packing import Manifest, archive_of, list_empty_tables, pack
-from tests.support.releases import BY_NAME, RELEASES, Release
+from tests.live.archives.states import STATE_ARCHIVES
+from tests.support.releases import BY_NAME, LAST, Release
 
 
 async def write_archive(release: Release, folder: Path) -> None:
@@ -33,27 +34,38 @@ async def write_archive(release: Release, folder: Path) -> None:
         cluster["n2"].kill()
         await stop(cluster["n1"])
     manifest.stopped_at = time.time()
-    if release == RELEASES[-1]:
+    if release == LAST:
         empty = list_empty_tables(folder)
         assert not empty, f"No node has a row in {empty}. Add a step to contents.py, or try again."
-    pack(release, folder, manifest)
+    pack(release.name, folder, manifest)
 
 
-async def main(_reactor: object, releases: list[Release]) -> None:
-    for release in releases:
+async def write_state(name: str, folder: Path) -> None:
+    state_class, release = STATE_ARCHIVES[name]
+    state = state_class(release, folder, Manifest(release.commit))
+    async with state.reserved():
+        await state.write()
+    pack(name, folder, state.manifest)
+
+
+async def main(_reactor: object, names: list[str]) -> None:
+    for name in names:
         logs = io.StringIO()
         try:
             with TemporaryDirectory() as folder, redirect_stdout(logs):
-                await write_archive(release, Path(folder))
+                if name in BY_NAME:
+                    await write_archive(BY_NAME[name], Path(folder))
+                else:
+                    await write_state(name, Path(folder))
         except Exception:
             print(logs.getvalue())
             raise
-        path = archive_of(release)
+        path = archive_of(name)
         print(f"Wrote {path}, {path.stat().st_size // 1000} kB.", flush=True)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("releases", nargs="+", choices=[*BY_NAME, "all"])
-    names = parser.parse_args().releases
-    react(main, [[each for each in RELEASES if each.name in names or "all" in names]])
+    parser.add_argument("archives", nargs="+", choices=[*BY_NAME, *STATE_ARCHIVES, "all"])
+    chosen = parser.parse_args().archives
+    react(main, [[*BY_NAME, *STATE_ARCHIVES] if "all" in chosen else chosen])

@@ -16,7 +16,6 @@ from xml.etree import ElementTree
 from twisted.internet.threads import deferToThread
 
 from dynamo.features.backup.table_reader import SEGMENT_STATES_MAX
-from dynamo.kernel.wire import protocol
 from tests.live.archives.deployment import (
     ADMIN,
     ISSUER_URL,
@@ -30,7 +29,7 @@ from tests.live.archives.responses import Exchange, describe_content, list_facts
 from tests.support.issuer import key_set
 from tests.support.processes import Answer, NoAnswer, gather, until
 from tests.support.receiver import notification, rule
-from tests.support.releases import BY_NAME, FIRST, SECOND, run_python
+from tests.support.releases import BY_NAME, run_python
 from tests.support.s3 import customer_key
 from tests.support.varied_store import SETTING_XML
 
@@ -44,6 +43,7 @@ INTERRUPTED = [f"/v1/buckets/missed/objects/{number}" for number in range(24)]
 HUGE = "/v1/buckets/huge/objects/file"
 CODED = "/v1/buckets/coded/objects/large"
 SET_ASIDE = "/v1/buckets/restored/objects/deleted"
+MIGRATING = "/v1/buckets/migrating/objects/file"
 UNDELIVERED = {"added": b"new", "replaced": b"new", "deleted": None}
 
 
@@ -80,28 +80,29 @@ class Contents:
     async def write(self) -> None:
         """A backup is encrypted and does not compress, so the large files come after it."""
         steps = (
-            (SECOND.protocol, self._add_keys),
-            (protocol.RELEASE_0_7, self._set_a_file_aside),
-            (FIRST.protocol, self._add_files),
-            (SECOND.protocol, self._add_versions),
-            (SECOND.protocol, self._add_locks),
-            (SECOND.protocol, self._add_encrypted_files),
-            (SECOND.protocol, self._add_bucket_settings),
-            (protocol.CONDITIONAL_WRITES, self._write_conditionally),
-            (protocol.HOSTS_AND_FEEDS, self._add_deliveries),
-            (protocol.IDENTITY_POLICIES, self._add_identity_policy),
-            (protocol.RELEASE_0_6, self._add_issuer),
-            (protocol.CODED_FILES, self._back_up),
-            (protocol.RESTORED_SNAPSHOTS, self._restore_bucket),
-            (protocol.RELEASE_0_12, self._compact),
-            (FIRST.protocol, self._add_large_files),
-            (SECOND.protocol, self._add_uploads),
-            (protocol.CODED_FILES, self._add_coded_files),
-            (protocol.RETAINED_BUCKETS, self._delete_buckets),
-            (protocol.RELEASE_0_6, self._add_sessions),
-            (protocol.HOSTS_AND_FEEDS, self._leave_changes_undelivered),
-            (FIRST.protocol, self._record_and_leave_hints),
-            (protocol.CONDITIONAL_WRITES, self._interrupt_conditional_writes),
+            ("0.1.0", self._add_keys),
+            ("0.7.0", self._set_a_file_aside),
+            ("first", self._add_files),
+            ("0.1.0", self._add_versions),
+            ("0.1.0", self._add_locks),
+            ("0.1.0", self._add_encrypted_files),
+            ("0.1.0", self._add_bucket_settings),
+            ("0.2.0", self._write_conditionally),
+            ("0.3.0", self._add_deliveries),
+            ("0.5.0", self._add_identity_policy),
+            ("0.6.0", self._add_issuer),
+            ("0.4.0", self._back_up),
+            ("0.12.0", self._restore_bucket),
+            ("0.12.0", self._compact),
+            ("0.13.0", self._migrate_buckets),
+            ("first", self._add_large_files),
+            ("0.1.0", self._add_uploads),
+            ("0.4.0", self._add_coded_files),
+            ("0.5.0", self._delete_buckets),
+            ("0.6.0", self._add_sessions),
+            ("0.3.0", self._leave_changes_undelivered),
+            ("first", self._record_and_leave_hints),
+            ("0.2.0", self._interrupt_conditional_writes),
         )
         for since, step in steps:
             if self._has(since):
@@ -263,7 +264,7 @@ class Contents:
         self._expect("/site/private", 403, user="anonymous")
         self._expect("/site/private", b"private", user="guest")
         self._expect("/sealed/small", 403, user="guest")
-        if self._has(protocol.CODED_FILES):
+        if self._has("0.4.0"):
             await self._configure("/site", "website", "index.html")
             grant = f"/v1/keys/{await self._add_key('auditor')}/rights"
             await self._administer("PUT", grant, {"right": "read", "prefix": "sm"})
@@ -287,7 +288,7 @@ class Contents:
         await self._deployment.wait_for_deliveries(files)
         self._expect("/events?notification")
         self._expect("/v1/remotes", user="admin")
-        if self._has(protocol.CODED_FILES):
+        if self._has("0.4.0"):
             webhook = {"url": f"http://127.0.0.1:{WEBHOOK_PORT}/", "token": "a-token"}
             await self._administer("PUT", "/v1/webhooks/stored", webhook)
             self._expect("/v1/webhooks", user="admin")
@@ -312,7 +313,7 @@ class Contents:
         for subject in ("ann", "bob"):
             self._manifest.credentials[subject] = await self._store.log_in(subject)
         self._expect("/sealed/small", b"secret", user="ann")
-        if self._has(protocol.LOGOUTS):
+        if self._has("0.7.0"):
             await self._administer("POST", "/v1/issuers/idp/logout", {"subject": "bob"})
             self._expect("/v1/buckets/sealed/objects/small", 403, user="bob")
 
@@ -363,10 +364,23 @@ class Contents:
         await self._administer("POST", "/v1/background/compaction/hurry")
         await until(has_compacted, "n2 has compacted its database")
 
+    async def _migrate_buckets(self) -> None:
+        """Finish the migration of one bucket, and leave that of another unfinished."""
+        source, code = self._deployment.mirror, self._deployment.release.code
+        grant = f"/v1/keys/{await self._add_key('writer')}/rights"
+        for right in ("read", "write"):
+            await self._administer("PUT", grant, {"right": right})
+        for name, options in (("migrated", ("--finish",)), ("migrating", ())):
+            path = f"/v1/buckets/{name}/objects/file"
+            assert (await source.ask("far", "PUT", f"/v1/buckets/{name}", None)).status == 201
+            assert (await source.ask("far", "PUT", path, name.encode())).status == 200
+            await self._deployment.migrate(code, name, "--yes", *options)
+            self._expect(path, name.encode(), user="writer")
+
     async def _add_large_files(self) -> None:
         """A record with over 128 chunks has a summary. Equal chunks are stored once."""
         await self._put("/v1/buckets/plain/objects/large", make_body(MIB + 200))
-        chunk = make_body(4 * MIB if self._has(protocol.LARGE_CHUNKS) else MIB)
+        chunk = make_body(4 * MIB if self._has("0.10.0") else MIB)
         await self._require("PUT", "/v1/buckets/huge", {"n": 1})
         await self._require("PUT", HUGE, chunk * 129 + b"end")
         self._expect(HUGE, chunk + b"end", {"Range": f"bytes={128 * len(chunk)}-"})

@@ -8,27 +8,28 @@ import signal
 import socket
 import tempfile
 import time
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from os import getuid
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
 
+from twisted.internet.threads import deferToThread
 from twisted.web.server import Site
 
-from dynamo.kernel.wire.protocol import CODED_FILES, HOSTS_AND_FEEDS
 from tests.live.archives.packing import Manifest
 from tests.support.issuer import make_token
 from tests.support.live_webhook import Webhook
 from tests.support.processes import ASK_S, Answer, Cluster, Process, free_ports, reactor, until
-from tests.support.releases import FIRST, Release
+from tests.support.releases import FIRST, Release, run_python
 
 ADMIN = "the-admin-token-of-the-archives"
 SECRET = "Vq3kX8tLw2ZpR7mC5hYb9NdJ4sGf6AeU"
 PASSPHRASE = "seven words nobody else has ever said"
 ISSUER_URL = "https://localhost/idp"
 DISKS = ("disk1", "disk2")
+DOWNTIME_S = 60
 
 PORTS = range(19400, 19430)
 """The stores contain addresses, so these ports are fixed. `free_ports` returns none of them."""
@@ -85,6 +86,15 @@ class Store:
         fields = ElementTree.fromstring(answer.body).find(".//{*}Credentials")
         return ".".join(field.text for field in fields[:3])
 
+    async def wait_for_disks(self, host: str) -> None:
+        """Wait until the node `entry` sees all processes and disks of `host` running."""
+
+        async def are_running() -> bool:
+            member = (await self.cluster.members(self.entry.name))[host]
+            return all(disk["state"] == "well" for disk in member.get("disks") or ())
+
+        await until(are_running, f"all disks of {host} are running")
+
     async def wait_for_members(self) -> None:
         """Wait until all processes and disks are up, and have all their data."""
 
@@ -123,8 +133,9 @@ class Deployment:
         self.clusters = (self.main.cluster, self.spare.cluster, self.mirror)
         self.nodes = [node for cluster in self.clusters for node in cluster.nodes.values()]
 
-    def has(self, protocol: int) -> bool:
-        return self.release.protocol >= protocol
+    def has(self, since: str) -> bool:
+        """Return True if the release has the features of the release `since`."""
+        return self.release.is_at_least(since)
 
     def _make_store(self, name: str, nodes: tuple[str, ...], entry: str) -> Store:
         (s3_port,) = free_ports(1)
@@ -139,15 +150,29 @@ class Deployment:
             settings["access"] = "keys"
             settings["cluster"]["admin_token"] = ADMIN
             own[entry] = {"listen": {"s3": f"127.0.0.1:{s3_port}"}}
-        if self.has(HOSTS_AND_FEEDS):
+        if self.has("0.3.0"):
             webhook = {"url": f"http://127.0.0.1:{WEBHOOK_PORT}/"}
             settings["events"] = {"webhooks": {"hook": webhook}}
             own["n1"] = {"node": {"processes": 2}}
-        if self.has(CODED_FILES):
+        if self.has("0.4.0"):
             disks = [str(self.folder / disk) for disk in DISKS]
             own["n1"] = {"node": {"disks": disks, "compress": True}}
         cluster = Cluster(self.folder, nodes, settings, own, token=ADMIN)
         return Store(cluster, entry, s3_port, self.manifest)
+
+    async def migrate(self, code: Path, *arguments: str) -> None:
+        """Run `dynamo migrate` with the mirror's node as its source."""
+        await deferToThread(
+            run_python,
+            code,
+            *("-m", "dynamo.cli", "migrate", f"http://127.0.0.1:{MIRROR_PORT}", *arguments),
+            DYNAMO_NODE=self.main.entry.url,
+            DYNAMO_ADMIN_TOKEN=ADMIN,
+            AWS_ACCESS_KEY_ID="any",
+            AWS_SECRET_ACCESS_KEY="any",
+            XDG_CONFIG_HOME=str(self.folder / "home"),
+            XDG_STATE_HOME=str(self.folder / "home"),
+        )
 
     async def wait_for_deliveries(self, files: Mapping[str, bytes | None]) -> None:
         """Wait until the mirror and the webhook have these files of `events`, or their deletes."""
@@ -166,9 +191,7 @@ class Deployment:
     @asynccontextmanager
     async def reserved(self) -> AsyncIterator[None]:
         """Reserve the ports and serve the webhook. At the end, check the logs and clean up."""
-        with open(Path(tempfile.gettempdir()) / f"dynamo-archive-ports-{getuid()}", "wb") as lock:
-            fcntl.lockf(lock, fcntl.LOCK_EX)
-            await until(_are_ports_free, f"the ports {PORTS[0]} to {PORTS[-1]} are free")
+        async with reserve_ports(PORTS):
             receiver = reactor.listenTCP(WEBHOOK_PORT, Site(self.webhook), interface="127.0.0.1")
             try:
                 yield
@@ -179,13 +202,28 @@ class Deployment:
                 await receiver.stopListening()
 
 
-async def _are_ports_free() -> bool:
-    try:
-        for port in PORTS:
-            socket.create_server(("127.0.0.1", port)).close()
-    except OSError:
-        return False
-    return True
+@asynccontextmanager
+async def reserve_ports(ports: range) -> AsyncIterator[None]:
+    async def are_free() -> bool:
+        try:
+            for port in ports:
+                socket.create_server(("127.0.0.1", port)).close()
+        except OSError:
+            return False
+        return True
+
+    path = Path(tempfile.gettempdir()) / f"dynamo-archive-ports-{ports[0]}-{getuid()}"
+    with open(path, "wb") as lock:
+        fcntl.lockf(lock, fcntl.LOCK_EX)
+        await until(are_free, f"the ports {ports[0]} to {ports[-1]} are free")
+        yield
+
+
+def continue_clocks(nodes: Iterable[Process], manifest: Manifest) -> None:
+    """Let the clocks continue from the time of the archive, so that nothing in it expires."""
+    offset_s = manifest.stopped_at + DOWNTIME_S - time.time()
+    for node in nodes:
+        node.fork_options.clock_offset_s = offset_s
 
 
 async def stop(*nodes: Process) -> None:

@@ -11,7 +11,6 @@ import lmdb
 import msgspec
 
 from tests.live.archives.responses import Exchange
-from tests.support.releases import Release
 
 MANIFEST = "manifest.json"
 ATTRIBUTE_PREFIX = "DYNAMO.xattr."
@@ -27,41 +26,44 @@ class Manifest(msgspec.Struct):
     """What clients have kept for later requests, such as a causal context."""
     stored: list[Exchange] = []
     """The release's last responses."""
+    files: dict[str, int | None] = {}
+    """In the archive of a state, the size of each file by its path, or None if it was deleted."""
     backed_up: list[Exchange] = []
     """Its responses about the contents of the backup."""
 
 
-def archive_of(release: Release) -> Path:
-    return Path(__file__).with_name("files") / f"{release.name}.tar.xz"
+def archive_of(name: str) -> Path:
+    """`name` is that of a release, as in "0.7.0", or of a state, as in "0.7.0-eviction"."""
+    return Path(__file__).with_name("files") / f"{name}.tar.xz"
 
 
-def pack(release: Release, folder: Path, manifest: Manifest) -> None:
+def pack(name: str, folder: Path, manifest: Manifest) -> None:
     """Archive the subfolders of `folder`, with the extended attributes that hold checksums."""
 
     def describe(member: tarfile.TarInfo) -> tarfile.TarInfo:
         path = folder / member.name
         member.uid = member.gid = 0
         member.uname = member.gname = ""
-        for name in os.listxattr(path):
-            if name.startswith("user."):
-                member.pax_headers[ATTRIBUTE_PREFIX + name] = os.getxattr(path, name).hex()
+        for key in os.listxattr(path):
+            if key.startswith("user."):
+                member.pax_headers[ATTRIBUTE_PREFIX + key] = os.getxattr(path, key).hex()
         return member
 
     (folder / MANIFEST).write_bytes(msgspec.json.format(msgspec.json.encode(manifest)))
-    with tarfile.open(archive_of(release), "w:xz", preset=9) as archive:
+    with tarfile.open(archive_of(name), "w:xz", preset=9) as archive:
         for path in (folder / MANIFEST, *sorted(filter(Path.is_dir, folder.iterdir()))):
             archive.add(path, path.name, filter=describe)
 
 
-def unpack(release: Release, folder: Path) -> Manifest:
-    with tarfile.open(archive_of(release)) as archive:
+def unpack(name: str, folder: Path) -> Manifest:
+    with tarfile.open(archive_of(name)) as archive:
         archive.extraction_filter = getattr(tarfile, "tar_filter", None)
         archive.extractall(folder)
         for member in archive:
-            for name, value in member.pax_headers.items():
-                if name.startswith(ATTRIBUTE_PREFIX):
-                    _set_attribute(folder / member.name, name.removeprefix(ATTRIBUTE_PREFIX), value)
-    return read_manifest(release)
+            for key, value in member.pax_headers.items():
+                if key.startswith(ATTRIBUTE_PREFIX):
+                    _set_attribute(folder / member.name, key.removeprefix(ATTRIBUTE_PREFIX), value)
+    return read_manifest(name)
 
 
 def _set_attribute(path: Path, name: str, hex_value: str) -> None:
@@ -72,8 +74,8 @@ def _set_attribute(path: Path, name: str, hex_value: str) -> None:
             raise
 
 
-def read_manifest(release: Release) -> Manifest:
-    with tarfile.open(archive_of(release)) as archive:
+def read_manifest(name: str) -> Manifest:
+    with tarfile.open(archive_of(name)) as archive:
         return msgspec.json.decode(archive.extractfile(archive.next()).read(), type=Manifest)
 
 

@@ -1,7 +1,7 @@
-"""Runs the same requests, commands and settings with the last two releases and the working tree.
+"""Runs the same requests, commands and settings with the last release and the working tree.
 
-Whatever succeeded with a release must succeed with the same effect. Access decisions, file commands
-and required packages must not differ at all. docs/internals/testing.md says how to choose builds.
+Whatever succeeded before must succeed with the same effect. Access decisions, file commands and
+required packages must not differ at all. docs/internals/testing.md says how to choose builds.
 
     outcomes          records what a case did, and compares two records
     exceptions.toml   the permitted differences, each with the wrong result that it corrects

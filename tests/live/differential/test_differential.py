@@ -1,4 +1,4 @@
-"""Programs of the last two releases get the same results from this one."""
+"""Programs of the last release get the same results from this one."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from tests.live.differential.settings import run_settings
 from tests.live.test_upgrade_storage import running
 from tests.support.processes import ASK_S, ROOT, Cluster, gather
 from tests.support.random_seeds import limit_seeds, repetition
-from tests.support.releases import RECENT, RELEASES, run_python
+from tests.support.releases import LAST, RELEASES, run_python
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -51,12 +51,12 @@ GENERATORS = {
 def find_build(name):
     """Return the release with this version or commit, or else any commit."""
     known = (each for each in RELEASES if each.name == name or each.commit.startswith(name))
-    return next(known, attrs.evolve(RECENT[-1], name=name, commit=name))
+    return next(known, attrs.evolve(LAST, name=name, commit=name))
 
 
-BASELINES = [find_build(os.environ["BASELINE"])] if os.environ.get("BASELINE") else RECENT
+BASELINES = [find_build(os.environ["BASELINE"])] if os.environ.get("BASELINE") else [LAST]
 COMPARED = [release.name for release in BASELINES]
-each_baseline = pytest.mark.parametrize("baseline", [*map(repetition, COMPARED[:-1]), COMPARED[-1]])
+each_baseline = pytest.mark.parametrize("baseline", COMPARED)
 
 
 @pytest.fixture(scope="module")
@@ -183,7 +183,7 @@ async def test_seeded_restores_keep_their_results(seed, builds, tmp_path_factory
 
 
 def test_the_corrections_are_those_of_the_last_release():
-    assert RECENT[-1].name == corrections.RELEASE, "Remove the corrections of the earlier release."
+    assert LAST.name == corrections.RELEASE, "Remove the corrections of the earlier release."
 
 
 def test_each_exception_names_a_compared_release_and_a_wrong_result():
@@ -192,7 +192,7 @@ def test_each_exception_names_a_compared_release_and_a_wrong_result():
     for each in (each for listed in EXCEPTIONS.values() for each in listed):
         assert each.keys() == {"releases", "wrong_result", "cases", "changes"}
         assert all(each.values())
-        assert set(each["releases"]) <= {release.name for release in RECENT}
+        assert set(each["releases"]) == {LAST.name}
 
 
 def is_reported_by(compare, before, now, changes):

@@ -6,10 +6,9 @@ import re
 
 import pytest
 
-from dynamo.kernel.wire.protocol import RELEASE_0_10
 from tests.live.differential.table_headings import UnreadableTable, find_changed_tables, read_tables
 from tests.support.processes import ROOT
-from tests.support.releases import RELEASES, each_release
+from tests.support.releases import LAST
 
 ALIGNMENT = re.compile(
     r"rich\.table|\.[lr]just\([^,()]+\)|\{[^{}\n]+:[<>^][\d{]|\\t[{A-Z]|\\t\"\.join"
@@ -23,9 +22,9 @@ ALIGNED_WITHOUT_HEADINGS = {
 }
 
 
-@each_release(since=RELEASE_0_10, in_ci=RELEASES)
-def test_each_table_keeps_its_columns(release):
-    old = read_tables(release.code)
+@pytest.mark.long
+def test_each_table_keeps_its_columns():
+    old = read_tables(LAST.code)
     assert ("NAME", "ID", "EXPIRES", "[LAST USED]", "PERMISSIONS") in old.values()
     assert find_changed_tables(old, read_tables(ROOT)) == []
 
