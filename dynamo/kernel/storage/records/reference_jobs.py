@@ -82,7 +82,7 @@ class BatchedReferenceCounter:
         view = self.reader.engine.view()
         leftover_lists = dict.fromkeys(chunk_references.pending_list_numbers(view))
         for upload, list_number in retained_parts.read_retained_lists(view):
-            if list_number in leftover_lists:  # An earlier release may have released it.
+            if list_number in leftover_lists:  # The row may have outlived its list.
                 del leftover_lists[list_number]
                 self.retained_lists.setdefault(upload, []).append(list_number)
         self._leftover_lists = list(leftover_lists)
