@@ -18,6 +18,7 @@ CODE = {
     "waiting_bytes": 10**6,
     "saved_bytes": 4 * 10**9,
     "exact": True,
+    "saved_exact": True,
     "checking": False,
     "waits_for": "",
 }

@@ -55,7 +55,7 @@ def discover_endpoint(client: NodeClient) -> tuple[NodeAnswer, AdvertisedEndpoin
         raise Failure(
             f"{display_url(client.nodes.current_url)} does not serve S3. Name another with --node."
         )
-    return response, AdvertisedEndpoint(access_info["s3"], (access_info.get("nodes") or [""])[0])
+    return response, AdvertisedEndpoint(access_info["s3"], (access_info["nodes"] or [""])[0])
 
 
 def _choose_member(cluster: Mapping[str, Any]) -> AdvertisedEndpoint:
