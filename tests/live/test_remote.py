@@ -205,7 +205,7 @@ async def test_operations_give_the_same_result_over_the_network(
     read = await far.call(peer_messages.Read(BUCKET_ID, b"k\xff", True))
     assert read == peer_messages.ReadReply(both, ("n9",))
     scan = await far.call(peer_messages.Scan(BUCKET_ID, b"", b"k", 10))
-    assert scan == peer_messages.ScanReply(((b"k\xff", both.strip()),), True, ("n9",))
+    assert scan == peer_messages.ScanReply((), True, ("n9",), rows=((b"k\xff", both.strip()),))
     inspect = await far.call(peer_messages.Inspect(BUCKET_ID, b"k\xff"))
     assert inspect == peer_messages.InspectReply(made.strip(), record("2", "b").strip(), ("n3",))
     told = await far.call(peer_messages.BucketMerge((bucket,)))

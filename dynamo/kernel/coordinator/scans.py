@@ -158,7 +158,7 @@ class Scanner:
         self, quorum: QuorumOptions, request: peer_messages.Scan
     ) -> peer_messages.Scan:
         limit = self._initial_keys_per_node(quorum, request)
-        return msgspec.structs.replace(request, limit=limit, marks_corrupt=True, as_rows=True)
+        return msgspec.structs.replace(request, limit=limit)
 
     def _require_cover_without(
         self,

@@ -14,7 +14,6 @@ import attrs
 
 from dynamo.kernel.model.folders import AFTER_ALL
 from dynamo.kernel.model.formats.versions import has_versions
-from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.size_limits import estimate_record_size
 from dynamo.kernel.replica.page_predictors import PagePredictor, VersionedPagePredictor
 from dynamo.kernel.storage.disk.engine import View
@@ -84,16 +83,13 @@ class PageReader:
         rows = self._rows
         corrupt_keys = self._corrupt_keys
         reported_keys = [key for key, _ in rows if key in corrupt_keys] if corrupt_keys else []
-        fields = self._is_done, awaited_members, tuple(reported_keys), tuple(self._gaps)
-        if self._op.as_rows:
-            return ScanReply((), *fields, tuple(rows))
-        entries = [(key, row) for key, row in rows if isinstance(row, Record)]
-        assert len(entries) == len(rows), "without `as_rows`, all rows are decoded"
-        return ScanReply(tuple(entries), *fields)
+        return ScanReply(
+            (), self._is_done, awaited_members, tuple(reported_keys), tuple(self._gaps), tuple(rows)
+        )
 
     def _read_run(self, view: View, count: int) -> None:
         op = self._op
-        read = self._records.read_rows if op.as_rows else self._records.read_stripped
+        read = self._records.read_rows
         run = read(op.bucket_id, self._after, op.prefix, count, self._corrupt_keys, view)
         # Short runs are decoded, so the first rows show whether tombstones are frequent.
         added_count = self._add_undecoded(run) if 2 * len(run) >= ROWS_AT_ONCE else 0

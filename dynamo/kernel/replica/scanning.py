@@ -14,7 +14,6 @@ from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.size_limits import estimate_record_size
 from dynamo.kernel.replica.page_reader import SCAN_BYTES, PageReader
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
-from dynamo.kernel.storage.records.record_rows import corrupt_record_error
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.peer_messages import Scan, ScanReply
 from dynamo.runtime.steps import yield_to_reactor
@@ -101,8 +100,6 @@ class ScanResponder:
         """Report the corrupt records of a reply, and mark the awaited members that are down."""
         for key in reply.corrupt:
             self.records.request_repair(op.bucket_id, key)
-        if reply.corrupt and not op.marks_corrupt:
-            raise corrupt_record_error(reply.corrupt[0])
         if long_down := self.read_dependencies.select_long_down(reply.awaiting):
             return replace(reply, long_down=long_down)
         return reply

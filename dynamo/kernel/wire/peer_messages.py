@@ -258,7 +258,7 @@ class ScanReply(PeerReply, frozen=True, tag=4):
     keys that share this much of its key."""
 
     rows: tuple[tuple[bytes, bytes | Record], ...] = ()
-    """With `Scan.as_rows`, this replaces `entries`. Most keys then have their stored row, which
+    """Without `Scan.file`, this replaces `entries`. Most keys then have their stored row, which
     the peer has verified but not decoded (`dynamo.kernel.storage.row_codec`)."""
 
     long_down: tuple[str, ...] = ()
@@ -289,9 +289,8 @@ class Scan(PeerRequest[ScanReply], frozen=True, tag=4):
     full: bool = False
     """Return versions with their content."""
 
-    marks_corrupt: bool = False
-    """List keys with a corrupt record in `ScanReply.corrupt`. Otherwise such a record fails the
-    request."""
+    marks_corrupt: bool = True
+    """Reserved position. It must be True."""
 
     page: int = 0
     """If nonzero, the page size of the listing that this scan serves. The peer then skips records
@@ -311,8 +310,8 @@ class Scan(PeerRequest[ScanReply], frozen=True, tag=4):
     with_body: bool = False
     """With `full`, try to include the newest version's body even if it is stored apart."""
 
-    as_rows: bool = False
-    """Allow a reply with `ScanReply.rows`."""
+    as_rows: bool = True
+    """Reserved position. It must be True."""
 
     def select_lane(self) -> RequestLane:
         """A batch takes as long as its slowest request, so reads do not share one with listings."""

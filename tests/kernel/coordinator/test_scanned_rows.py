@@ -257,7 +257,7 @@ def test_only_many_old_versions_become_a_gap(versions, gaps, rows_max):
     cluster = make_versioned_cluster()
     keys = [version_key(key, 5 + number) for key in KEYS[:40] for number in range(versions)]
     store(cluster, keys, FILE, "n1")
-    op = Scan(bucket_id_of(cluster), b"", b"", 1001, page=1001, as_rows=True)
+    op = Scan(bucket_id_of(cluster), b"", b"", 1001, page=1001)
     reply = cluster.wait(cluster.nodes["n1"].local.call(op))
     assert (len(reply.gaps), reply.done) == (gaps, True)
     assert len(reply.rows) <= rows_max
@@ -289,9 +289,7 @@ def test_a_corrupt_row_is_reported_although_it_is_not_decoded(monkeypatch):
         type(records), "request_repair", lambda *call: reported_keys.append(call[2])
     )
     reply = cluster.wait(
-        cluster.nodes["n1"].local.call(
-            Scan(bucket_id_of(cluster), b"", b"", 1000, marks_corrupt=True, page=1000, as_rows=True)
-        )
+        cluster.nodes["n1"].local.call(Scan(bucket_id_of(cluster), b"", b"", 1000, page=1000))
     )
     assert (reply.corrupt, reported_keys) == ((b"300",), [b"300"])
     assert dict(reply.rows)[b"300"] == EMPTY
@@ -326,21 +324,12 @@ def test_a_damaged_key_hides_no_files_that_follow_its_row(size, damaged_key):
         table.keys[index] = row
 
 
-def test_an_older_coordinator_gets_decoded_records():
-    cluster = TestCluster(3)
-    store(cluster, KEYS, FILE)
-    op = Scan(bucket_id_of(cluster), b"", b"", 1001, page=1001)
-    reply = cluster.wait(cluster.nodes["n1"].local.call(op))
-    assert reply.entries == tuple((key.encode(), FILE) for key in KEYS)
-    assert (reply.done, reply.rows) == (True, ())
-
-
 def test_a_replica_serves_other_requests_between_the_steps_of_a_scan(monkeypatch):
     monkeypatch.setattr(page_reader, "ROWS_PER_STEP", 100)
     cluster = TestCluster(3)
     store(cluster, KEYS, FILE)
     node = cluster.nodes["n1"]
-    scan = node.local.call(Scan(bucket_id_of(cluster), b"", b"", 1000, as_rows=True))
+    scan = node.local.call(Scan(bucket_id_of(cluster), b"", b"", 1000))
     assert not scan.called
     node.engine.tables["records"].set(bucket_id_of(cluster) + b"599", None)
     assert [key.decode() for key, _ in cluster.wait(scan).rows] == KEYS[:-1]

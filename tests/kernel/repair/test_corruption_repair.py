@@ -433,13 +433,11 @@ def test_peers_get_an_error_for_a_corrupt_record() -> None:
     cluster = stored()
     cluster.nodes["n1"].damage("k")
     bucket_id = cluster.nodes["n1"].buckets.get("b").bucket_id
-    for op in (
-        peer_messages.Read(bucket_id, b"k", True),
-        peer_messages.Inspect(bucket_id, b"k"),
-        peer_messages.Scan(bucket_id, b"", b"", 10),
-    ):
+    for op in (peer_messages.Read(bucket_id, b"k", True), peer_messages.Inspect(bucket_id, b"k")):
         with pytest.raises(Corrupt):
             cluster.wait(cluster.nodes["n2"].view.replica("n1").call(op))
+    scan = peer_messages.Scan(bucket_id, b"", b"", 10)
+    assert cluster.wait(cluster.nodes["n2"].view.replica("n1").call(scan)).corrupt == (b"k",)
     merged = cluster.wait(
         cluster.nodes["n2"].view.replica("n1").call(peer_messages.Merge(bucket_id, b"k", Record()))
     )
