@@ -169,7 +169,8 @@ def test_connect_asks_for_the_bucket_if_the_settings_name_one(
 def test_connect_needs_no_admin_token(store: ScriptedNode) -> None:
     refusal = problem(403, "access_denied", "The access key 'DK1' may not do this.")
     store.prepare("GET /v1/cluster", refusal)
-    store.prepare("GET /v1/access", Reply(200, {"client": "key", "s3": "s3.n1:9001"}))
+    access = {"client": "key", "s3": "s3.n1:9001", "nodes": []}
+    store.prepare("GET /v1/access", Reply(200, access))
     result = run_command("connect", "boto3", url=store.url)
     assert result.stdout == render_settings("boto3", "http://s3.n1:9001")
 
