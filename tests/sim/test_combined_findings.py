@@ -11,7 +11,7 @@ from dynamo.kernel.membership.layout.host_processes import GATHER_S
 from dynamo.kernel.membership.readiness import SEED_WAIT_S
 from dynamo.kernel.storage.records import purge, purge_journal
 from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
-from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
+from dynamo.kernel.wire.protocol import OLDEST
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
 from dynamo.sim.clients.http_client import request_bytes
@@ -261,7 +261,7 @@ def test_a_bucket_is_retained_although_the_release_of_a_member_is_unknown():
     fleet.isolate(4, 20, 1)
     fleet.start(1, seeds=members)
     fleet.wait_until(lambda: fleet.is_serving(1), "n1 did not serve")
-    assert fleet.view(1).protocol.members_before(RETAINED_BUCKETS) == ["n4"]
+    assert fleet.view(1).protocol.members_before(OLDEST) == ["n4"]
     call(fleet, 1, "DELETE", "/v1/buckets/b")
 
     fleet.await_health(members)

@@ -182,19 +182,10 @@ class ScriptedVersions:
 
     older: dict[str, int] = attrs.field(factory=dict)
     raised: int = 0
-    has_first_release: bool = False
-    has_had_first_release: bool = False
     met: tuple[int, ...] = ()
-
-    @property
-    def oldest(self) -> int:
-        return max(SPEAKS[0], self.raised)
 
     def all_support(self, version: int) -> bool:
         return version <= self.raised or not self.members_before(version)
-
-    def has_member_before(self, version: int) -> bool:
-        return any(UNKNOWN < newest < version for newest in self.older.values())
 
     def members_before(self, version: int) -> list[str]:
         return sorted(name for name, newest in self.older.items() if newest < version)
@@ -203,7 +194,7 @@ class ScriptedVersions:
         return self.older.get(name, SPEAKS[1])
 
     def is_refused(self, name: str) -> bool:
-        return self.version_of(name) < self.raised
+        return UNKNOWN < self.version_of(name) < max(SPEAKS[0], self.raised)
 
     async def raise_min_version(self, version: int) -> None:
         self.raised = max(self.raised, version)

@@ -20,21 +20,14 @@ LAYOUT = Layout(1, 1, (FIRST, RingMember("n1/2", "", 1, 10, 1), RingMember("n1/3
 """A ring with the disks `SMALL` and `LARGE`."""
 
 
-def host_members(
-    disks: Sequence[HostDisk], ready: Iterable[str] = (), older: Sequence[str] = ()
-) -> HostMembers:
-    """Return n1 with these disks. `ready` can join, and `older` run release 0.3.0."""
+def host_members(disks: Sequence[HostDisk], ready: Iterable[str] = ()) -> HostMembers:
+    """Return n1 with these disks. `ready` can join."""
     joining = SimpleNamespace(role=Role.JOINING)
     peer = SimpleNamespace(member=joining, problem="", can_join=lambda layout: True)
     peers: Any = SimpleNamespace(
         by_name=dict.fromkeys(ready, peer), founders=lambda me: [me], record=lambda name: None
     )
-    protocol: Any = SimpleNamespace(
-        version_of=lambda name: 4 if name in older else 5,
-        all_support=lambda version: version < 5 or not older,
-        members_before=lambda version: list(older),
-    )
-    return HostMembers(FIRST, 1, HostDiskList(tuple(disks)), peers, protocol, Clock())
+    return HostMembers(FIRST, 1, HostDiskList(tuple(disks)), peers, Clock())
 
 
 def sizes(members: Iterable[RingMember]) -> dict[str, int]:

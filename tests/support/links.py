@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 import attrs
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.python.failure import Failure
 
 from dynamo.errors import DynamoError, NotReady, PeerProtocolError, PeerUnreachable
@@ -86,6 +86,8 @@ class FarPeer:
     def fail_pending(self) -> None: ...
 
     def call(self, op: PeerRequest) -> Deferred[PeerReply]:
+        if self._here.view.protocol.is_refused(self.name):
+            return fail(PeerUnreachable(self.name, "runs a release that is too old", sent=False))
         data = encode_batch([op])
 
         def do(there: TestNode) -> Deferred[bytes]:

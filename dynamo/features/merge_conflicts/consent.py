@@ -14,7 +14,6 @@ from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.model.store_contents import describe_collisions, list_collisions
 from dynamo.kernel.model.store_meeting import has_names_of_down_members, judge_meeting
 from dynamo.kernel.model.table_merge import Merge, have_merged, plan_table_merge
-from dynamo.kernel.wire.protocol import JUDGED_MEETINGS
 from dynamo.text.phrases import format_names
 
 EFFECTS_MAX = 1000
@@ -166,13 +165,12 @@ def _decide(encounter: Encounter, keep: str) -> Merge:
 def _find_obstacle(encounter: Encounter) -> str:
     local, remote = encounter
     shared_names = local.store.names & remote.store.names
-    older_names = [name for name, v in encounter.versions.items() if v < JUDGED_MEETINGS]
     advice = "Copy the files of one store to the other instead."
     if not encounter.is_compatible:
-        return f"The stores differ in cluster.partitions, or share no protocol version. {advice}"
+        return f"The stores differ in cluster.partitions. {advice}"
     is_replacement = any(
         has_names_of_down_members(a.store, b.store) for a, b in permutations(encounter)
     )
     if len(shared_names) > len(local.store.hosts & remote.store.hosts) and not is_replacement:
         return f"Both stores have a node named {format_names(shared_names)}. {advice}"
-    return f"Upgrade {format_names(older_names)} to this release first." if older_names else ""
+    return ""

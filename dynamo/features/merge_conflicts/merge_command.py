@@ -58,12 +58,7 @@ def command(
         lines += ["", f"They cannot merge. {preview['obstacle']}"]
     else:
         lines += ["", "Name the store whose settings and credentials stay:"]
-        # Nodes before 0.13.0 send no choices.
-        choices = preview.get("choices") or [
-            min(set(hosts) - set(other_hosts) or hosts)
-            for hosts, other_hosts in (stores, stores[::-1])
-        ]
-        lines += [f"  dynamo merge --keep {quote(host)}" for host in choices]
+        lines += [f"  dynamo merge --keep {quote(host)}" for host in preview["choices"]]
     for line in lines:
         click.echo(escape_control_chars(line), err=session.as_json)
     if keep and not dry_run:

@@ -15,6 +15,8 @@ from dynamo.kernel.wire.context_token import ContextTokenCodec, SigningScheme
 UNSIGNED_FORMAT = 1
 """The first byte of an unsigned token."""
 
+_FIRST_PROTOCOL = 1
+
 _UNSIGNED = SigningScheme(UNSIGNED_FORMAT, b"", 8)
 
 
@@ -25,13 +27,20 @@ class CompatibleContextTokens(ContextTokenCodec):
         super().__init__(secrets, view)
         self._view = view
 
+    @property
+    def _has_had_first_release(self) -> bool:
+        layout = self._view.layout
+        # That release's layouts have no shared key; upgraded ones use the numeric lineage id.
+        has_numeric_key = layout.version > 0 and layout.shared_key.isdigit()
+        return has_numeric_key or _FIRST_PROTOCOL in self._view.protocol.met
+
     def accepted_schemes(self) -> list[SigningScheme]:
         schemes = super().accepted_schemes()
-        return [*schemes, _UNSIGNED] if self._view.protocol.has_had_first_release else schemes
+        return [*schemes, _UNSIGNED] if self._has_had_first_release else schemes
 
     def signing_keys_from_layout(self) -> list[bytes]:
         layout = self._view.layout
         keys = super().signing_keys_from_layout()
-        if layout.key and self._view.protocol.has_had_first_release:
+        if layout.key and self._has_had_first_release:
             keys += [b"%d" % birth for birth in (layout.birth, *layout.former_births)]
         return keys

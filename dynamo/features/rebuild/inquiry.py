@@ -25,7 +25,6 @@ from dynamo.kernel.ring.capacity import compute_headroom
 from dynamo.kernel.ring.layout.host_disks import list_faulty_members
 from dynamo.kernel.ring.layout.layout import without_members
 from dynamo.kernel.ring.ring import Ring
-from dynamo.kernel.wire.protocol import EVICTIONS
 from dynamo.kernel.wire.speed import OVERLOADS
 from dynamo.ops.capacity.fit import DiskUsage
 from dynamo.ops.capacity.store import usable_bytes
@@ -48,7 +47,6 @@ def observe_outage(view: Membership) -> Outage:
     # A primary process stays in the ring as long as it runs, also with a failing data directory.
     faulty_disks = set(filterfalse(is_first, list_faulty_members(disks)))
     running_evicted = filter(view.layouts.progress.is_running, view.layout.list_fully_evicted())
-    is_mixed = not view.protocol.all_support(EVICTIONS)
     silent_members = frozenset(names).difference(running_peers, [view.name], faulty_disks)
     return Outage(
         layout=view.layout,
@@ -63,7 +61,7 @@ def observe_outage(view: Membership) -> Outage:
         overloaded=frozenset(name for name in silent_members if _is_host_overloaded(view, name)),
         recovering=frozenset(recovering_members),
         waiting=frozenset(running_evicted) - faulty_disks,
-        older=frozenset(view.protocol.members_before(EVICTIONS) if is_mixed else ()),
+        older=frozenset(filter(view.protocol.is_refused, names)),
     )
 
 

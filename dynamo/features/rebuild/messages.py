@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dynamo.kernel.wire.message import VOTES, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import EVICTIONS, WITHDRAWN_READMISSIONS
 
 
 class EvictionPollReply(PeerReply, frozen=True, tag=230):
@@ -14,7 +13,6 @@ class EvictionPoll(PeerRequest[EvictionPollReply], frozen=True, tag=230):
     """Ask a host which nodes and disks have been down for its `repair.rebuild_after`."""
 
     lane = VOTES
-    since = EVICTIONS
 
     sender: str
     reason: str
@@ -29,7 +27,6 @@ class ReadmissionRead(PeerRequest[ReadmissionReply], frozen=True, tag=255):
     """Ask a host why its evicted members do not rejoin."""
 
     lane = VOTES
-    since = WITHDRAWN_READMISSIONS
 
 
 MESSAGES = (EvictionPoll, EvictionPollReply, ReadmissionRead, ReadmissionReply)

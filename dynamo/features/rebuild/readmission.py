@@ -97,7 +97,7 @@ class ReadmissionService:
         names = self._list_waiting()
         for name in names:
             view.poll_member(name)  # Purge rounds need to know whether its disk works.
-        hosts = [h for h in hosts_of(names) if view.protocol.version_of(h) >= ReadmissionRead.since]
+        hosts = hosts_of(names)
         request = ReadmissionRead()
         replies, errors = await query_members(view, self._clock, hosts, request, QUERY_TIMEOUT_S)
         self._reasons_by_host = {host: str(error) for host, error in errors.items()}

@@ -124,7 +124,6 @@ class ClusterParts:
                 self.speaks,
                 protocol_store,
                 storage.layout_store,
-                storage.buckets.retaining_names,
             ),
         )
 

@@ -231,11 +231,10 @@ class GossipProtocol(DatagramProtocol):
         """Feed the outcome of a peer request to the failure detector."""
         self.execute(self.swim.report_request(self._clock.seconds(), name, ok))
 
-    def remind(self, name: str, *, is_unsupported: bool = False) -> Deferred[None]:
+    def remind(self, name: str) -> Deferred[None]:
         """Notify a member that it has missed a change (`dynamo.kernel.gossip.swim.reminders`).
 
         The result fires on acknowledgement, or after the member is suspected and the retries end.
-        `is_unsupported` means that the member's release does not support reminders.
         """
         self._reminder_count += 1
         number = self._reminder_count % NUMBER_MAX + 1
@@ -245,9 +244,7 @@ class GossipProtocol(DatagramProtocol):
             2 * self.swim.reminder_timeout_s, self._clock, lambda result, seconds: None
         )
         completion.addBoth(self._forget_reminder, number)
-        self.execute(
-            self.swim.remind(self._clock.seconds(), name, number, is_unsupported=is_unsupported)
-        )
+        self.execute(self.swim.remind(self._clock.seconds(), name, number))
         return completion
 
     def _forget_reminder(self, result: Any, number: int) -> Any:

@@ -14,6 +14,7 @@
 - `relocation`: holds a copied data directory whose seeds point away from its cluster.
 - `identity`: what this node reports about itself.
 - `protocol_versions`: version negotiation during rolling upgrades.
+- `refusal`: which side serves if members share no protocol version.
 - `layout_host`: applies the layouts that this node adopts.
 - `layout`: consensus on the ring, and the stages of a ring change.
 

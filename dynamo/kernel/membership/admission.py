@@ -96,7 +96,7 @@ class PeerAdmission:
             self._former_lineages[hello.standing.lineage] = True
 
     def admit(self, name: str, boot: str, layout: int, peer_standing: Standing | None) -> bool:
-        """Handle the standing of a peer, which is None in releases before 0.7.0.
+        """Handle the standing of a peer, which is None only if its release is refused.
 
         Return False if the peer belongs to another cluster.
         """

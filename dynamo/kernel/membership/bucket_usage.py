@@ -30,7 +30,7 @@ class BucketUsageSurvey:
 
     async def query_peer(self, peer: Replica, hello: NodeInfo) -> frozenset[bytes] | None:
         """Return the buckets in use in a peer's cluster. Raises `DynamoError`."""
-        if hello.standing is None or hello.versions[1] < BucketUsageRead.since:
+        if hello.standing is None:
             return None
         ids = (await peer.call(BucketUsageRead(hello.standing.lineage, asks_members=True))).ids
         return None if ids is None else frozenset(ids)
@@ -44,9 +44,7 @@ class BucketUsageSurvey:
         calls = {
             name: peer.replica.call(BucketUsageRead(layout.lineage))
             for name in sorted(names)
-            if (peer := self._peers.by_name.get(name)) is not None
-            and peer.is_running
-            and identity.protocol.version_of(name) >= BucketUsageRead.since
+            if (peer := self._peers.by_name.get(name)) is not None and peer.is_running
         }
         replies, _ = await gather_replies(identity.clock, calls, SURVEY_TIMEOUT_S)
         member_ids = [reply.ids for reply in replies.values() if reply.ids is not None]

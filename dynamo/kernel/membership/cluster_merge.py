@@ -88,11 +88,10 @@ from dynamo.kernel.model.table_merge import (
 )
 from dynamo.kernel.replica.bucket_sync import handle_bucket_list, merge_states
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
-from dynamo.kernel.wire.control_messages import BucketUsageRead, ForeignBucketList, JournalRead
+from dynamo.kernel.wire.control_messages import BucketUsageRead, ForeignBucketList
 from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.peer_messages import BucketList, BucketsReply
-from dynamo.kernel.wire.protocol import RETAINED_BUCKETS
+from dynamo.kernel.wire.peer_messages import BucketsReply
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.steps import yield_to_reactor
@@ -213,8 +212,7 @@ class ClusterMerger:
             if isinstance(verdict, Refusal):
                 reason = verdict.describe()
                 raise NotReady(f"{hello.name} belongs to a store that collides. {reason}")
-            if self._can_renumber():
-                await self.store_merge(verdict, hello)
+            await self.store_merge(verdict, hello)
         async with self._lock:
             if self._is_late_for_merge(hello, remote):
                 await self._replay_journal(peer, lineage, history)
@@ -231,8 +229,7 @@ class ClusterMerger:
         # If the merge of other members spoils a survey, the later listings have its result.
         local_ids = await self.usage.query_members()
         remote_ids = await self.usage.query_peer(peer, hello)
-        is_current_release = hello.versions[1] >= ForeignBucketList.since
-        states = await _list_peer(peer, ForeignBucketList if is_current_release else BucketList)
+        states = await _list_peer(peer)
         local = ClusterTable(self._lineage, await self._list_local(), local_ids)
         return local, ClusterTable(hello.standing.lineage, states, remote_ids)
 
@@ -306,7 +303,6 @@ class ClusterMerger:
         has_purged = hello.standing is not None and hello.standing.prepared > 0
         return (
             has_purged
-            and hello.versions[1] >= JournalRead.since
             and (hello.layout, hello.birth) > layout.order
             and layout.lineage != table.lineage
             and table.has_merged_with(layout.lineage)
@@ -318,10 +314,7 @@ class ClusterMerger:
         members = {peer.name: peer} | {
             name: state.replica
             for name, state in self._peers.by_name.items()
-            if name != peer.name
-            and state.is_running
-            and state.member.lineage == lineage
-            and identity.protocol.version_of(name) >= JournalRead.since
+            if name != peer.name and state.is_running and state.member.lineage == lineage
         }
         journals, silent_members = await find_journals(identity.clock, members, 0)
         if peer.name in silent_members:
@@ -330,10 +323,6 @@ class ClusterMerger:
             await identity.node_state.start_precautionary_epoch(random_epoch(self._rng))
             if coverage := await JournalReplay(identity.records, history, lineage).run(journals):
                 self._replayed_after[lineage] = coverage.after
-
-    def _can_renumber(self) -> bool:
-        """Return False if a member would free a bucket that keeps its id in a new generation."""
-        return not self._identity.protocol.has_member_before(RETAINED_BUCKETS)
 
     async def _list_local(self) -> dict[str, Bucket]:
         table = self._identity.buckets
@@ -351,13 +340,11 @@ class ClusterMerger:
         return round(self._identity.wall_clock() * 1000)
 
 
-async def _list_peer(
-    peer: Replica, request_type: type[BucketList] | type[ForeignBucketList]
-) -> dict[str, Bucket]:
+async def _list_peer(peer: Replica) -> dict[str, Bucket]:
     states: dict[str, Bucket] = {}
     after = ""
     while True:
-        reply = await peer.call(request_type(after))
+        reply = await peer.call(ForeignBucketList(after))
         states.update((state.name, state) for state in reply.buckets if state.generation)
         if reply.done or not reply.buckets:
             break
@@ -365,7 +352,7 @@ async def _list_peer(
             raise PeerProtocolError(peer.name, "lists the same buckets and keys again and again")
         after = reply.buckets[-1].name
     if after:
-        records = _select_records(await peer.call(request_type(MERGE_PREFIX)))
+        records = _select_records(await peer.call(ForeignBucketList(MERGE_PREFIX)))
         states.update((record.name, record) for record in records)
     return states
 

@@ -1,7 +1,7 @@
 """Reads what a meeting needs to know of both stores. This changes neither of them.
 
-The requests have no sender header, so a node of any release answers them without having admitted
-this node's cluster.
+The requests have no sender header, so a node answers them without having admitted this
+node's cluster.
 """
 
 from __future__ import annotations
@@ -28,7 +28,6 @@ from dynamo.kernel.model.table_merge import ClusterTable
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.wire.control_messages import LayoutRead
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.protocol import decode_version
 from dynamo.text.phrases import format_count, format_names, render_duration
 
 TIMEOUT_S = 2.0
@@ -90,16 +89,7 @@ class Encounter(NamedTuple):
     @property
     def is_compatible(self) -> bool:
         """False if the handshake is going to reject the peer, so that no table may change."""
-        local = self.local.hello
-        remote = self.remote.hello
-        oldest = max(local.versions[0], remote.versions[0])
-        newest = min(local.versions[1], remote.versions[1])
-        return local.partitions == remote.partitions and oldest <= newest
-
-    @property
-    def versions(self) -> dict[str, int]:
-        """The newest protocol version of each member, by name."""
-        return {m.name: decode_version(m.meta) for m in (*self.local.members, *self.remote.members)}
+        return self.local.hello.partitions == self.remote.hello.partitions
 
 
 async def read_encounter(

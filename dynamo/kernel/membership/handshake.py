@@ -76,6 +76,9 @@ class HandshakeListener(Protocol):
     def report_unreachable(self, name: str) -> None:
         """Notify a member over UDP that its TCP port is unreachable."""
 
+    def report_refused(self, peer: PeerState) -> None:
+        """Handle a member that has turned out to share no protocol version with this node."""
+
 
 @attrs.define(eq=False, repr=False, slots=False)
 class Handshakes:
@@ -161,7 +164,7 @@ class Handshakes:
         try:
             hello = await self._fetch_hello(peer)
             await self._host.learn_layout(peer.replica, hello)
-            await self._protocol.update_from_hello(peer.member, hello)
+            await self._protocol.update_from_hello(hello)
             note_update = partial(self._note_update, name)
             sync = BucketSync(self._buckets, peer.replica, self._clock, note_update)
             buckets_differ = not self._buckets.has_digest(hello.buckets)
@@ -240,22 +243,29 @@ class Handshakes:
             peer.info = replace(peer.info, time=hello.time)
         if peer.is_running:
             peer.stopped_without_hints = False
-        peer.protocol_range = hello.versions
         peer.reported_blocker = hello.moved.blocker
-        peer.problem = self._check_compatibility(peer, hello)
-        peer.outdated_reason = "" if peer.problem else hello.outdated
         peer.testimony = hello.testimony
-        self._peers.apply(
-            peer,
-            HealthObservation.FOUND_OUTDATED
-            if peer.outdated_reason
-            else HealthObservation.RESPONDED,
-        )
+        self._judge_hello(peer, hello)
         if peer.problem:
             raise PeerProtocolError(peer.member.name, peer.problem)
         if peer.outdated_reason:
             raise NotReady(peer.outdated_reason)
         return hello
+
+    def _judge_hello(self, peer: PeerState, hello: NodeInfo) -> None:
+        """Set a member's problem and health from its response."""
+        mismatch = self._check_compatibility(peer, hello)
+        peer.problem = mismatch or self._protocol.incompatibility_reason(
+            hello, self.local_info.version
+        )
+        peer.outdated_reason = "" if peer.problem else hello.outdated
+        if peer.outdated_reason:
+            self._peers.apply(peer, HealthObservation.FOUND_OUTDATED)
+        elif mismatch or not peer.problem:
+            self._peers.apply(peer, HealthObservation.RESPONDED)
+        elif peer.is_running and not peer.is_refused:
+            self._peers.apply(peer, HealthObservation.FOUND_INCOMPATIBLE)
+            self._host.report_refused(peer)
 
     def _record_no_response(self, peer: PeerState, sent_at: float) -> None:
         """Record that a member did not respond to `hello`."""
@@ -301,7 +311,7 @@ class Handshakes:
                 f"has cluster.partitions {hello.partitions} and this node {local_info.partitions}; "
                 "they must be equal on all nodes"
             )
-        return self._protocol.incompatibility_reason(hello, local_info.version)
+        return ""
 
     def _schedule(self, peer: PeerState, delay_s: float) -> None:
         """Schedule a handshake within `delay_s`, using at most one timer per member."""

@@ -185,7 +185,7 @@ class NodeIdentity:
             s3=str(config.advertise.s3) if config.listen.s3 else "",
             speaks=self.protocol.speaks,
             met=self.protocol.met,
-            format=self.protocol.oldest,
+            format=self.protocol.cluster_minimum,
             disks=self.disks.entries if is_first(config.node.name) else (),
             standing=self.standing.current,
             is_join_only=config.cluster.join_only,

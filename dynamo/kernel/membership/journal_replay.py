@@ -100,13 +100,11 @@ class JournalSearch(NamedTuple):
 
 
 def list_journal_keepers(view: ClusterView) -> dict[str, Replica]:
-    """Return the other members that may be up, and keep a journal."""
+    """Return the other members that may be up."""
     return {
         name: view.replica(name)
         for name in view.layout.names()
-        if name != view.name
-        and may_be_up(view, name)
-        and view.protocol.version_of(name) >= JournalRead.since
+        if name != view.name and may_be_up(view, name)
     }
 
 

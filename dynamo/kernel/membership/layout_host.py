@@ -7,7 +7,6 @@ from typing import Protocol
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.gossip.swim.member import (
-    Liveness,
     Role,
     with_disks_digest,
     with_invited_count,
@@ -17,7 +16,6 @@ from dynamo.kernel.membership.gossip_host import GossipView
 from dynamo.kernel.membership.layout.departure import DepartureCheck
 from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.ring.layout.host_disks import digest_disks
-from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.log import make_logger
 
 log = make_logger()
@@ -64,13 +62,6 @@ class NodeLayoutHost:
     def process_shortfall_reason(self) -> str:
         """Return why some of this host's processes are not in the ring, or "". Primary only."""
         return self.processes.shortfall_reason(self._view.layout)
-
-    def restore_dropped_fields(self, layout: Layout) -> Layout:
-        # The first release does not list removed members: it skips any leaving member that is down.
-        if not self._view.protocol.has_first_release:
-            return layout
-        records = map(self.peers.record, filter(layout.is_decommissioning, layout.names()))
-        return layout.with_removed(r.name for r in records if r and r.liveness != Liveness.ALIVE)
 
     def invite_processes(self) -> None:
         view = self._view

@@ -15,8 +15,7 @@ to join the other one does not serve (`dynamo.kernel.model.store_precedence`). T
 when that address answers without the other store.
 
 After a veto, the store that would have been established keeps serving, because it may be an old one
-that grows. Earlier releases apply no veto, but decide nothing before they have this node's stance.
-They get it only once this node has refused them on grounds that they know too.
+that grows. A store that shares no protocol version with this node is refused unread.
 
 Example
 -------
@@ -44,6 +43,7 @@ import attrs
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from dynamo import __version__
 from dynamo.bounds import BoundedMap
 from dynamo.errors import DynamoError, NotReady, PeerUnreachable
 from dynamo.kernel.gossip.swim.effects import ClusterMet
@@ -58,7 +58,6 @@ from dynamo.kernel.membership.encounter import TIMEOUT_S, Encounter, Party, read
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.membership.readiness import ReadinessTracker
-from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX
 from dynamo.kernel.model.merge_veto import NodeAccess
 from dynamo.kernel.model.store_contents import States
 from dynamo.kernel.model.store_meeting import Refusal, Store, Veto, judge_meeting
@@ -68,7 +67,7 @@ from dynamo.kernel.replica.fan_out import gather_replies
 from dynamo.kernel.wire.control_messages import StanceRead, StanceReply
 from dynamo.kernel.wire.message import AnyRequest
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.protocol import RETAINED_BUCKETS, SEPARATE_RESTORES
+from dynamo.kernel.wire.protocol import UPGRADE_ADVICE
 from dynamo.log import make_logger
 from dynamo.runtime.repeater import Repeater
 
@@ -138,9 +137,6 @@ class Meeting:
     was_refused: bool = False
     collisions: str = ""
     """Why the stores stay apart. Empty until a refusal is confirmed."""
-
-    would_merge_alone: bool = True
-    """False once it is known that the release of that node refuses the merge too."""
 
     must_wait: bool = False
     stores: list[str] = attrs.field(factory=list)
@@ -240,9 +236,6 @@ class StoreMeetings:
         # Without gossip, this node cannot learn that the caller is its silent seed.
         if self._view.is_stopping:
             raise NotReady("This node is stopping.")
-        meetings = (m for m in self.by_address.values() if m.lineage in (0, request.lineage))
-        if not request.applies_veto and any(meeting.would_merge_alone for meeting in meetings):
-            raise NotReady("This node decides whether the two stores merge.")
         return self._describe_stance(request)
 
     def _describe_stance(self, request: StanceRead) -> StanceReply:
@@ -270,6 +263,8 @@ class StoreMeetings:
         """Read this store, and that of a peer. Raises `DynamoError`."""
         if not self._view.admission.is_foreign(hello.standing):
             raise NotReady(f"{hello.name} belongs to no other store any more.")
+        if reason := self._describe_incompatibility(hello):
+            raise NotReady(reason)
         state = self._view.gossip.state(hello.cluster)
         return await read_encounter(self._identity, self._view.merger, state, peer, hello)
 
@@ -284,8 +279,7 @@ class StoreMeetings:
     async def merge(self, encounter: Encounter, merge: Merge) -> None:
         """Store a decided merge, and let the members of both stores join each other."""
         hello = encounter.remote.hello
-        can_renumber = all(version >= RETAINED_BUCKETS for version in encounter.versions.values())
-        if encounter.is_compatible and can_renumber:
+        if encounter.is_compatible:
             await self._view.merger.store_merge(merge, hello)
         self._admit(encounter.remote.store.table.lineage, hello.cluster)
 
@@ -326,8 +320,11 @@ class StoreMeetings:
         meeting.name = hello.name
         meeting.lineage = hello.standing.lineage
         meeting.boot = hello.boot
+        if reason := self._describe_incompatibility(hello):
+            self._refuse_unread(meeting, hello, reason)
+            return RECHECK_S
         encounter = await self.read_stores(peer, hello)
-        remote = await self._read_stance(meeting, peer, encounter)
+        remote = await self._read_stance(meeting, peer)
         local = self._describe_stance(StanceRead(meeting.lineage))
         verdict = judge_meeting(
             self._add_evidence(encounter.local.store, encounter.remote.store, local, remote),
@@ -342,14 +339,10 @@ class StoreMeetings:
             return None
         if verdict.veto:
             self.vetoes[meeting.lineage] = verdict.veto
-        is_restored = any(party.store.table.has_restored_backup for party in encounter)
-        meeting.would_merge_alone = meeting.lineage in self.vetoes or (
-            is_restored and hello.versions[1] < SEPARATE_RESTORES
-        )
         if not meeting.was_refused:
             meeting.was_refused = True
             return CONFIRMATION_S
-        self._refuse(meeting, verdict, local.stance, remote.stance)
+        self._refuse(meeting, verdict.describe(), local.stance, remote.stance)
         state_count = sum(len(p.store.table.states) for p in encounter)
         return max(RECHECK_S, state_count / STATES_PER_S)
 
@@ -357,8 +350,6 @@ class StoreMeetings:
         self, store: Store, other: Store, reply: StanceReply, other_reply: StanceReply
     ) -> Store:
         tables = (store.table.states, other.table.states)
-        # An earlier release does not report its access mode, but creates a key if it requires keys.
-        has_keys = any(name.startswith(ACCESS_KEY_PREFIX) for name in store.table.states)
         secrets = self.secrets
         return attrs.evolve(
             store,
@@ -366,36 +357,38 @@ class StoreMeetings:
             has_other_secret=secrets is not None and secrets.have_different_secrets(*tables),
             has_seed=reply.stance.has_seed,
             is_joining=is_joining(reply.stance, other_reply.stance),
-            access=reply.access or NodeAccess(requires_keys=has_keys),
+            access=reply.access or NodeAccess(),
             different_keys=secrets.list_different_keys(*tables) if secrets else frozenset(),
         )
 
-    async def _read_stance(self, meeting: Meeting, peer: Peer, encounter: Encounter) -> StanceReply:
-        hello = encounter.remote.hello
-        if hello.versions[1] < StanceRead.since:
-            # That release never stops serving, so it counts as joining for as long as it asks.
-            stance = Stance(
-                has_seed=meeting.is_sought,
-                has_new_seeds=meeting.is_sought,
-                host_count=len(encounter.remote.store.names),
-                store_uptime_s=hello.uptime,
-            )
-            return StanceReply(stance)
+    async def _read_stance(self, meeting: Meeting, peer: Peer) -> StanceReply:
         reply = await peer.call(StanceRead(self._view.layout.lineage, applies_veto=True))
         has_seed = reply.stance.has_seed or meeting.is_sought
         return replace(reply, stance=replace(reply.stance, has_seed=has_seed))
 
-    def _refuse(self, meeting: Meeting, refusal: Refusal, local: Stance, remote: Stance) -> None:
+    def _describe_incompatibility(self, hello: NodeInfo) -> str:
+        reason = self._identity.protocol.incompatibility_reason(hello, __version__)
+        return reason and f"{hello.name} {reason}. {UPGRADE_ADVICE}"
+
+    def _refuse_unread(self, meeting: Meeting, hello: NodeInfo, reason: str) -> None:
+        """Refuse a node that cannot tell its stance. It counts as joining while it asks."""
+        is_asking = meeting.is_sought
+        remote = Stance(has_seed=is_asking, has_new_seeds=is_asking, store_uptime_s=hello.uptime)
+        if not self._stopped and self.by_address.get(meeting.address) is meeting:
+            local = self._describe_stance(StanceRead(meeting.lineage)).stance
+            self._refuse(meeting, reason, local, remote)
+
+    def _refuse(self, meeting: Meeting, collisions: str, local: Stance, remote: Stance) -> None:
         if not meeting.collisions:
             log.error(
                 "{name} at {address} belongs to another store, which collides with this one. "
                 "{collisions} The two stay apart. `dynamo status` shows the ways out.",
                 name=meeting.name,
                 address=meeting.address,
-                collisions=refusal.describe(),
+                collisions=collisions,
             )
         self._view.gossip.refuse_node(meeting.address)
-        meeting.collisions = refusal.describe()
+        meeting.collisions = collisions
         veto = self.vetoes.get(meeting.lineage)
         is_established = veto is not None and veto.yielding_lineage == meeting.lineage
         meeting.must_wait = must_wait(local, remote) and not is_established

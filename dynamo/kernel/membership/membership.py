@@ -40,6 +40,7 @@ from dynamo.kernel.membership.meetings import StoreMeetings
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable, member_status
 from dynamo.kernel.membership.readiness import ReadinessTracker
+from dynamo.kernel.membership.refusal import handle_refusal
 from dynamo.kernel.membership.relocation import RelocationGuard
 from dynamo.kernel.membership.tcp_fallback import TcpFallback
 from dynamo.kernel.peers.remote import RemoteReplica
@@ -49,13 +50,7 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.kernel.wire.protocol import (
-    BUCKET_RANGES,
-    JUDGED_MEETINGS,
-    REMINDERS,
-    UNKNOWN,
-    decode_version,
-)
+from dynamo.kernel.wire.protocol import decode_version
 from dynamo.kernel.wire.speed import OVERLOADS
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.outcomes import gather_outcomes
@@ -149,7 +144,7 @@ class Membership:
         self.local_health = LocalHealth(local_info.name, peers, self.handshakes, clock, timeout)
         ring_member = RingMember(local_info.name, local_info.zone, local_info.weight)
         self.processes = HostMembers(
-            ring_member, identity.config.node.processes, identity.disks, peers, protocol, clock
+            ring_member, identity.config.node.processes, identity.disks, peers, clock
         )
         self.layout_host = NodeLayoutHost(self)
         empty_ring = Ring((), local_info.partitions, local_info.copies)
@@ -168,8 +163,7 @@ class Membership:
 
     def _after_pause(self, is_long: bool) -> None:
         """Catch up with all members, unless the pause was too short to miss a reminder."""
-        # The first two releases send no reminders.
-        if is_long or not self.protocol.all_support(REMINDERS):
+        if is_long:
             self._stale_at = self._clock.seconds()
             self.handshakes.repeat_all()
 
@@ -332,10 +326,7 @@ class Membership:
             self.gossip.report_request(name, False)
 
     def send_reminder(self, name: str) -> Deferred[None]:
-        # A member that has just appeared most likely gets the change in a moment.
-        is_older = self.protocol.version_of(name) < REMINDERS
-        is_unsupported = is_older and self.peers.health(name) is not PeerHealth.HANDSHAKING
-        return self.gossip.remind(name, is_unsupported=is_unsupported)
+        return self.gossip.remind(name)
 
     def watch_members(self, watcher: Callable[[str, LivenessWord], None]) -> None:
         self._watchers.append(watcher)
@@ -417,10 +408,8 @@ class Membership:
         self.layout_host.record_tcp_contact()
         transfer_report = TransferReport() if self._mover is None else self._mover.transfer_report()
         transfer_report = replace(transfer_report, blocker=self.blocker(self.name))
-        is_older = UNKNOWN < self.protocol.version_of(requester) < BUCKET_RANGES
         return replace(
             self.identity.info(requester),
-            buckets=self._buckets.digest(for_older_release=is_older),
             moved=transfer_report,
             is_held=bool(self.relocation.hold_reason),
             flooded=self.gossip.is_flooded,
@@ -441,12 +430,11 @@ class Membership:
         self.gossip.receive_state(remote, None)
         sender = remote.sender
         if (
-            remote.is_to_seed
-            and sender is not None
-            and decode_version(sender.meta) < JUDGED_MEETINGS
+            sender is not None
+            and decode_version(sender.meta) < self.protocol.release[0]
             and not self._swim.lineages.is_admitted(sender.lineage)
         ):
-            raise BadDatagram("held")  # That release would take the response for an admission.
+            raise BadDatagram("held")  # With a response, that store could merge on its own.
         return encode_state(self.gossip.state(None if sender is None else sender.address))
 
     # The methods of `Dialer` and `HandshakeListener`.
@@ -476,6 +464,9 @@ class Membership:
         """Notify a member that its TCP port is unreachable, unless the fault is probably local."""
         if not self.local_health.is_outbound_blocked or len(self.peers.by_name) == 1:
             self.gossip.report_unreachable(name)
+
+    def report_refused(self, peer: PeerState) -> None:
+        handle_refusal(peer, self)
 
     def notify_watchers(self, name: str) -> None:
         """Notify all watchers of a member's current liveness."""

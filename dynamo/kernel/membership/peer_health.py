@@ -23,11 +23,13 @@ class PeerHealth(Enum):
     """The member gossips but does not respond over TCP, so its requests go to fallback nodes."""
     OUTDATED = auto()
     """The member's data directory is outdated, so its requests go to fallback nodes."""
+    REFUSED = auto()
+    """The member shares no protocol version with this node, so its requests go to fallbacks."""
 
     @property
     def receives_requests(self) -> bool:
         """True if requests go to the member, and work may wait for it."""
-        return self not in (PeerHealth.DOWN, PeerHealth.UNREACHABLE, PeerHealth.OUTDATED)
+        return self in (PeerHealth.READY, PeerHealth.SUSPECTED, PeerHealth.HANDSHAKING)
 
     @property
     def has_handshake(self) -> bool:
@@ -58,20 +60,24 @@ class HealthObservation(Enum):
     """The member has not responded to handshakes for several seconds."""
     FOUND_OUTDATED = auto()
     """The member responded that its data directory is outdated."""
+    FOUND_INCOMPATIBLE = auto()
+    """The member responded with protocol versions that this node does not accept."""
 
 
 _UP = tuple(health for health in PeerHealth if health is not PeerHealth.DOWN)
+
+UNUSABLE = tuple(health for health in _UP if not health.receives_requests)
+"""The states of a member that gossips, but gets no requests."""
 
 TRANSITIONS: dict[HealthObservation, dict[PeerHealth, PeerHealth]] = {
     HealthObservation.APPEARED: dict.fromkeys(PeerHealth, PeerHealth.HANDSHAKING),
     HealthObservation.WENT_DOWN: dict.fromkeys(PeerHealth, PeerHealth.DOWN),
     HealthObservation.FAILED: {PeerHealth.READY: PeerHealth.SUSPECTED},
-    HealthObservation.RESPONDED: dict.fromkeys(
-        (PeerHealth.UNREACHABLE, PeerHealth.OUTDATED), PeerHealth.HANDSHAKING
-    ),
+    HealthObservation.RESPONDED: dict.fromkeys(UNUSABLE, PeerHealth.HANDSHAKING),
     HealthObservation.HANDSHAKE_DONE: {PeerHealth.HANDSHAKING: PeerHealth.SUSPECTED},
     HealthObservation.CLEARED: {PeerHealth.SUSPECTED: PeerHealth.READY},
     HealthObservation.TIMED_OUT: dict.fromkeys(_UP, PeerHealth.UNREACHABLE),
     HealthObservation.FOUND_OUTDATED: dict.fromkeys(_UP, PeerHealth.OUTDATED),
+    HealthObservation.FOUND_INCOMPATIBLE: dict.fromkeys(_UP, PeerHealth.REFUSED),
 }
 """The state transition table, by observation. Unlisted states do not change."""

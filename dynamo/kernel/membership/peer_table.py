@@ -15,7 +15,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
 from dynamo.kernel.hosts import host_of, is_first
 from dynamo.kernel.interfaces import MemberStatus, Peer
-from dynamo.kernel.membership.peer_health import HealthObservation, PeerHealth
+from dynamo.kernel.membership.peer_health import UNUSABLE, HealthObservation, PeerHealth
 from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
 from dynamo.kernel.ring.layout.host_disks import digest_disks
 from dynamo.kernel.ring.layout.layout import NONE, Layout
@@ -61,8 +61,6 @@ class PeerState:
     """Counts this node's pauses and suspicions, each of which invalidates handshakes in flight."""
     suspected_until: float = 0.0
     """Time until which the member is not relied on, because a request to it failed."""
-    protocol_range: tuple[int, int] | None = None
-    """The member's supported protocol range, or None if unknown."""
     problem: str = ""
     """The reason why the member cannot belong to this cluster, or "" if it can."""
     revision: int = 0
@@ -81,9 +79,13 @@ class PeerState:
         return self.health is PeerHealth.OUTDATED
 
     @property
+    def is_refused(self) -> bool:
+        return self.health is PeerHealth.REFUSED
+
+    @property
     def is_unusable(self) -> bool:
         """True if the member gossips, but gets no requests."""
-        return self.health in (PeerHealth.UNREACHABLE, PeerHealth.OUTDATED)
+        return self.health in UNUSABLE
 
     @property
     def is_running(self) -> bool:
@@ -97,6 +99,8 @@ class PeerState:
             return f"TCP connections to its port {self.member.address} fail"
         if self.is_outdated:
             return "its data directory is outdated"
+        if self.is_refused:
+            return f"it {self.problem}"
         return self.info.moved.blocker if self.info is not None and self.is_running else ""
 
     def clock_offset(self, wall_time: float, now: float) -> float:
@@ -326,16 +330,17 @@ class PeerTable:
         """Return the members that are up, and whose TCP port does not answer."""
         return [peer for peer in self.by_name.values() if peer.health is PeerHealth.UNREACHABLE]
 
+    def refused(self) -> list[PeerState]:
+        """Return the members that are up, and share no protocol version with this node."""
+        return [peer for peer in self.by_name.values() if peer.is_refused]
+
     def wait_reason(self, *, has_actor: bool, joined: bool) -> str:
         """Return a sentence that says why this node does not serve yet.
 
         `has_actor` is True if this node has an actor, and `joined` if gossip has found a cluster.
         """
-        problem = self.incompatibility_reason()
-        if not has_actor:
-            problems = (peer.problem for peer in self.by_name.values() if peer.problem)
-            problem = next(problems, "")
-        if problem:
+        problems = (peer.problem for peer in self.by_name.values() if peer.problem)
+        if not has_actor and (problem := next(problems, "")):
             return f"A member {problem}."
         if closed_addresses := [peer.member.address for peer in self.unreachable()]:
             # After a restart, members are assumed to be up, so gossip may not have heard them.
@@ -347,23 +352,6 @@ class PeerTable:
         if not joined and not self.by_name:
             return "No seed has answered yet, and this node knows no other members."
         return "Asking the other members for the layout, the buckets and the access keys."
-
-    def incompatibility_reason(self) -> str:
-        """Return why this node's release prevents it from joining, or "".
-
-        That is the case if it is too new for any member, or too old for all of them.
-        """
-        oldest, newest = self._protocol.release
-        members = [
-            (peer.protocol_range, peer.problem)
-            for peer in self.by_name.values()
-            if peer.is_running and peer.protocol_range is not None
-        ]
-        too_old = [problem for versions, problem in members if versions[1] < oldest]
-        too_new = [problem for versions, problem in members if newest < versions[0]]
-        if too_old or (too_new and len(too_new) == len(members)):
-            return (too_old or too_new)[0]
-        return ""
 
     def founders(self, me: RingMember) -> list[RingMember]:
         """Return the initial members of a new cluster if this node must bootstrap it, otherwise [].

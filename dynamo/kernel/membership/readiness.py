@@ -33,7 +33,7 @@ from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.membership.local_health import LocalHealth
 from dynamo.kernel.membership.peer_table import PeerState
 from dynamo.kernel.membership.rollback_detection import RollbackDetector
-from dynamo.kernel.wire.protocol import NUMBERED_PURGES, UNKNOWN
+from dynamo.kernel.storage.old_formats.store_age import is_unnumbered_protocol
 from dynamo.log import make_logger
 from dynamo.text.phrases import format_names
 
@@ -101,7 +101,7 @@ class ReadinessTracker:
             identity.node_state.has_unnumbered_purges
             and not self._initial_history.standing.prepared
         ) or any(
-            UNKNOWN < identity.protocol.version_of(name) < NUMBERED_PURGES
+            is_unnumbered_protocol(identity.protocol.version_of(name))
             for name in layouts.layout.names()
         )
         self._actors = ActorAllocator(self._node_state, identity.config, identity.clock, rng)
@@ -169,10 +169,7 @@ class ReadinessTracker:
         if self.name_conflict and not self._swim.joined:
             return self.name_conflict
         if not (is_first(self._name) or self._swim.joined or self._layouts.layout.version):
-            return (
-                f"This process waits until {host_of(self._name)} has found its cluster, and all "
-                "members run this release."
-            )
+            return f"This process waits until {host_of(self._name)} has found its cluster."
         if reason := self._actors.fault.last_error:
             return f"{self._name} cannot store its own state, so it cannot join. {reason}"
         if self._awaits_cluster():
@@ -229,7 +226,7 @@ class ReadinessTracker:
             is_ready = had_started or (
                 has_cluster
                 and self._peers.all_running(lambda peer: peer.handshake_attempted)
-                and not (self._peers.incompatibility_reason() or self._meetings.is_undecided)
+                and not self._meetings.is_undecided
             )
             all_responded = not self._is_alone and self._peers.all_running(
                 lambda peer: not peer.is_silent
@@ -249,6 +246,7 @@ class ReadinessTracker:
                 self._has_started = True
                 self._record_service()
                 self._record_seeds()
+                self._record_protocol()
                 if not had_started or not self._layouts.layout.version:
                     self._layouts.check_soon()
         elif self._swim.joined and not self.stop_reason and self._can_allocate_actor():
@@ -302,6 +300,14 @@ class ReadinessTracker:
             is_proven = self.history.seeds.is_proven or bool(other_hosts)
             update_seed_history(self._identity, is_proven=is_proven)
 
+    def _record_protocol(self) -> None:
+        """Raise the cluster's minimum to that of this release, once no member needs a lower one."""
+        protocol = self._identity.protocol
+        oldest = protocol.release[0]
+        is_due = protocol.cluster_minimum < oldest and protocol.all_support(oldest)
+        if is_due and self._has_met_all_members():
+            Deferred.fromCoroutine(protocol.try_raise_min_version(oldest))
+
     def _has_met_all_members(self) -> bool:
         """Return False while a member, an evicted one or the volume of an empty one may turn up."""
         layout = self._layouts.layout
@@ -329,7 +335,7 @@ class ReadinessTracker:
         self._has_checked_deletes = self._swim.joined and self._peers.all_running(
             lambda peer: peer.handshake_attempted
         )
-        if not identity.protocol.all_support(NUMBERED_PURGES):
+        if not self._layouts.layout.version:
             return
         has_lost_tombstones = 1 in identity.buckets.copy_counts(
             identity.config.replication.n

@@ -93,7 +93,7 @@ class RelocationGuard:
         self._poller.stop()
 
     def _has_moved(self) -> bool:
-        addresses = self._identity.node_state.addresses  # Empty before release 0.7.0.
+        addresses = self._identity.node_state.addresses
         return bool(addresses) and str(self._identity.config.advertise.cluster) not in addresses
 
     def _has_only_new_seeds(self) -> bool:

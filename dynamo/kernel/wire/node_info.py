@@ -8,7 +8,6 @@ from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
-from dynamo.kernel.wire.protocol import FIRST_RELEASE, RELEASE_0_1
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.kernel.wire.standing import Standing, Testimony
 from dynamo.kernel.wire.traffic import TrafficReport
@@ -72,7 +71,7 @@ class NodeInfo(msgspec.Struct, frozen=True):
     bytes: int
 
     format: int = 1
-    """The oldest protocol version that the node accepts. The first release rejects any but 1."""
+    """The minimum protocol version of the cluster, which the other members adopt."""
 
     seen: dict[str, tuple[MessageOrigin, ...]] = {}
     """The highest commits that the node saw from other members
@@ -120,7 +119,7 @@ class NodeInfo(msgspec.Struct, frozen=True):
     """True if more datagrams arrive at the node than it can read."""
 
     met: tuple[int, ...] = ()
-    """The protocol versions older than release 0.2.0 that this cluster has ever run."""
+    """The versions up to `UNVERSIONED` that this cluster has ever run."""
 
     disks: tuple[HostDisk, ...] = ()
     """The host's disks. Set only on its primary member."""
@@ -160,14 +159,6 @@ class NodeInfo(msgspec.Struct, frozen=True):
         """Return True if the node may have files that have never reached this cluster's owners."""
         is_foreign = self.standing is not None and self.standing.lineage not in (0, lineage)
         return (is_foreign or self.is_merge_unverified) and bool(self.objects or self.bytes)
-
-    @property
-    def versions(self) -> tuple[int, int]:
-        """The protocol range, corrected for the two releases before 0.2.0: both advertise version
-        1, but only the second sets `version`."""
-        if self.speaks == (FIRST_RELEASE, FIRST_RELEASE) and self.version:
-            return FIRST_RELEASE, RELEASE_0_1
-        return self.speaks
 
 
 _hello_decoder = msgspec.json.Decoder(NodeInfo)

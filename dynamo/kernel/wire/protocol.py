@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import re
 
+from dynamo.text.releases import OLDEST_RELEASE
+
 UNKNOWN = 0
 """Placeholder for a member that has not advertised its protocol version yet."""
 
@@ -146,8 +148,19 @@ MIGRATIONS = RELEASE_0_13  # Every member refuses clients' writes to a bucket th
 OLDEST = 14
 """The protocol version of release 0.13.0, the oldest with which this one shares a cluster."""
 
-SPEAKS = (FIRST_RELEASE, RELEASE_0_13)
+NEWEST = 15
+"""The protocol version of release 1.0.0."""
+
+UNVERSIONED = 2
+"""The newest protocol version that a member may speak if its gossip names none."""
+
+SPEAKS = (OLDEST, NEWEST)
 """The oldest and newest protocol version that this release supports."""
+
+UPGRADE_ADVICE = (
+    "Either stop every node that has the older release, upgrade it and start it again, or upgrade "
+    f"node by node, with all nodes on {OLDEST_RELEASE} first."
+)
 
 _VERSION_PATTERN = re.compile(rb"v(\d{1,9});")
 
@@ -158,7 +171,6 @@ def encode_version(newest: int) -> bytes:
 
 
 def decode_version(meta: bytes) -> int:
-    """Extract a member's newest protocol version from gossip; `UNKNOWN` for releases before
-    0.2.0."""
+    """Extract a member's newest protocol version from gossip."""
     match = _VERSION_PATTERN.search(meta)
-    return int(match[1]) if match else UNKNOWN
+    return int(match[1]) if match else UNVERSIONED

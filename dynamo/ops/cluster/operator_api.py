@@ -177,7 +177,7 @@ class OperatorApi:
             members=[host_json(processes, ring) for processes in hosts.values()],
             change=change_json(self.view, changes, progress),
             gossip=self._gossip_json(),
-            oldest_protocol=self.view.protocol.oldest,
+            oldest_protocol=self.view.protocol.speaks[0],
             access="keys" if self._requires_keys else "open",
             warnings=self._warnings,
             last_backup=self._last_backup(),

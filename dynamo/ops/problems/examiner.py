@@ -415,9 +415,12 @@ class HealthSnapshotter:
 def membership_snapshot(view: Membership, defaults: Defaults) -> HealthSnapshot:
     """Return a membership-only snapshot for the readiness check, using the default quorum."""
     host_name = host_of(view.name)
+    incompatible = tuple(hosts_of(peer.member.name for peer in view.peers.refused()))
     if not view.joined:
         reason = view.not_joined_reason()
-        snapshot = HealthSnapshot(name=host_name, joined=False, not_joined_reason=reason)
+        snapshot = HealthSnapshot(
+            name=host_name, joined=False, not_joined_reason=reason, incompatible=incompatible
+        )
         if view.admission.is_displaced:
             return attrs.evolve(snapshot, directory_fault="replaced")
         if view.admission.is_outdated:
@@ -442,6 +445,7 @@ def membership_snapshot(view: Membership, defaults: Defaults) -> HealthSnapshot:
         alive=reach.hosts_up,
         silent=down_hosts,
         outdated=tuple(members_by_host(sorted(outdated_members))),
+        incompatible=incompatible,
         silent_processes=tuple(
             sorted(name for name in reach.down if host_of(name) not in down_hosts)
         ),

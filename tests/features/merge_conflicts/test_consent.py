@@ -17,7 +17,7 @@ from dynamo.kernel.model.formats.entries import (
 )
 from dynamo.kernel.model.store_meeting import judge_meeting
 from dynamo.kernel.model.table_merge import plan_table_merge
-from dynamo.kernel.wire.protocol import JUDGED_MEETINGS
+from dynamo.kernel.wire.protocol import OLDEST
 from tests.kernel.model.test_merge_conflicts import create
 from tests.kernel.model.test_store_meeting import APP, OTHER, OWNER_GRANT, REAL, entry, make_store
 from tests.support.bucket_tables import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
@@ -162,15 +162,26 @@ def test_one_of_several_stores_is_chosen_by_its_address(store):
     assert "No running store at" in store.dynamo("merge --with 10.0.0.9:7000").output
 
 
-@pytest.mark.parametrize(
-    ("options", "reason"),
-    [
-        ({"speaks": (1, JUDGED_MEETINGS - 1)}, "Upgrade n4"),
-        ({"cluster": {"partitions": 2}}, "differ in cluster.partitions"),
-    ],
-)
-def test_a_merge_that_cannot_work_is_refused(store, options, reason):
-    add_used_node(store, "n4", **options)
+def test_a_store_whose_release_is_too_old_stays_apart_until_its_upgrade(store):
+    add_used_node(store, "n4", speaks=(1, OLDEST - 1))
+    table = store.cluster.nodes["n1"].buckets
+    store.cluster.pass_time(5)
+    digest = table.digest()
+    for command in ("merge", "merge --keep n1 --yes", "doctor"):
+        result = store.dynamo(command)
+        assert result.exit_code != 0
+        assert "n4 runs release 0.13, which is too old" in " ".join(result.output.split())
+    assert table.digest() == digest
+    assert store.cluster.nodes["n1"].view.joined
+    store.cluster.start("n4", "n1", **WITH_KEYS)
+    store.cluster.pass_time(10)
+    store.succeed("merge --keep n1 --yes")
+    store.cluster.until(store.cluster.whole, "n4 has joined")
+
+
+def test_a_merge_that_cannot_work_is_refused(store):
+    add_used_node(store, "n4", cluster={"partitions": 2})
+    reason = "differ in cluster.partitions"
     table = store.cluster.nodes["n1"].buckets
     store.cluster.pass_time(5)
     digest = table.digest()

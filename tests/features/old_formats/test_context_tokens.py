@@ -23,7 +23,7 @@ def test_unsigned_tokens_stay_valid_only_in_a_cluster_that_has_issued_them() -> 
     tokens = node.coordinator.tokens
     with pytest.raises(BadRequest):
         tokens.decode(UNSIGNED, *FILE)
-    node.view.protocol.has_had_first_release = True
+    node.view.protocol.met = (1,)
     signed = tokens.encode(CONTEXT, *FILE)
     assert signed != UNSIGNED
     assert tokens.decode(signed, *FILE) == tokens.decode(UNSIGNED, *FILE) == CONTEXT
@@ -36,9 +36,9 @@ def test_a_birth_verifies_tokens_but_only_the_random_key_signs(birth: int) -> No
     old_token = ContextTokenCodec([None], Mock(layout=Layout(birth=birth))).encode(CONTEXT, *FILE)
     view = Mock(layout=Layout(birth=5, former_births=(9,), key=b"random"))
     tokens = CompatibleContextTokens([None], view)
-    view.protocol.has_had_first_release = True
+    view.protocol.met = (1,)
     assert tokens.decode(old_token, *FILE) == CONTEXT
     assert tokens.encode(CONTEXT, *FILE) == ContextTokenCodec([None], view).encode(CONTEXT, *FILE)
-    view.protocol.has_had_first_release = False
+    view.protocol.met = (2,)
     with pytest.raises(BadRequest):
         tokens.decode(old_token, *FILE)

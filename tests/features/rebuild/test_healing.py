@@ -4,8 +4,10 @@ import json
 
 import pytest
 
+from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.storage.records import purge_journal
+from dynamo.kernel.wire.protocol import OLDEST
 from dynamo.sim.clients.http_client import request_bytes
 from tests.support.commanded_cluster import CommandedCluster
 from tests.support.rebuild_fleet import REBUILD_AFTER_S, RebuildScenarioCluster
@@ -37,6 +39,31 @@ class OperatedHealing(RebuildScenarioCluster, CommandedCluster):
         for path in paths:
             self.delete(1, path)
         self.await_members_purged(self.members_except(absent))
+
+
+@pytest.mark.long
+def test_a_node_that_awaits_its_upgrade_is_not_evicted(monkeypatch):
+    with monkeypatch.context() as older_release:
+        older_release.setattr(ClusterParts, "speaks", (1, OLDEST - 1))
+        cluster = OperatedHealing()
+    cluster.kill(1, 2, 3)
+    for machine in (1, 2, 3):
+        cluster.start(machine)
+    cluster.run(2 * REBUILD_AFTER_S)
+    report = cluster.say("doctor")
+    assert "which is too old for release" in report
+    assert "Start n4" not in report
+    assert "n4 runs release" in cluster.say("wait --timeout 1")
+    cluster.fail("n4")
+    cluster.run(4 * REBUILD_AFTER_S)
+    assert "is on hold. The release on n4 is too old." in cluster.say("status")
+    assert cluster.layout.in_ring("n4")
+    assert cluster.served() == PATHS
+
+    cluster.revive("n4")
+    cluster.await_health((1, 2, 3, 4))
+    cluster.fail("n4")
+    cluster.await_eviction("n4")
 
 
 @pytest.mark.long

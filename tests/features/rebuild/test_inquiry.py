@@ -30,7 +30,7 @@ from dynamo.kernel.ring.layout.layout import without_members
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.wire.node_info import DiskSpace
-from dynamo.kernel.wire.protocol import EVICTIONS
+from dynamo.kernel.wire.protocol import OLDEST, UNKNOWN
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.runtime.worker_threads import run_inline
 from tests.support.stub_members import PARTITIONS, REFILL, StubView, hang
@@ -167,14 +167,12 @@ def test_overload_explains_only_a_silent_disk_without_a_fault(stalls, fault, ove
     assert (outage.down, outage.overloaded) == ({"n2/2"}, overloaded)
 
 
-def test_an_outage_lists_the_members_that_lack_data_or_evictions(view):
+def test_an_outage_lists_the_members_that_lack_data_or_an_upgrade(view):
     view.add_peer("n2", refill=REFILL)
     view.identity.node_state.has_all_data = False
-    view.protocol.older = {"n2": EVICTIONS, "n3": EVICTIONS - 1}
+    view.protocol.older = {"n2": OLDEST, "n3": OLDEST - 1, "n4": UNKNOWN}
     outage = observe_outage(view)
     assert (outage.recovering, outage.older) == ({"n1", "n2"}, {"n3"})
-    view.protocol.raised = EVICTIONS
-    assert not observe_outage(view).older
 
 
 def test_an_evicted_member_waits_if_it_is_up_and_its_disk_works():

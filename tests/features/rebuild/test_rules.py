@@ -73,7 +73,7 @@ def test_a_recovering_member_counts_as_absent():
 
 
 def test_an_older_release_prevents_evictions():
-    assert "0.7.0 or later on n1" in reason_for(layout_in("aaaa"), "n4", older=frozenset(["n1"]))
+    assert "on n1 is too old" in reason_for(layout_in("aaaa"), "n4", older=frozenset(["n1"]))
 
 
 def test_the_rest_of_a_zone_is_not_evicted_later():

@@ -6,10 +6,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.kernel.gossip.swim.effects import ReminderEnded, ReminderReceived
-from dynamo.kernel.gossip.swim.member import Liveness, Update
+from dynamo.kernel.gossip.swim.member import Update
 from dynamo.kernel.gossip.swim.messages import Ack, Reminder
 from dynamo.kernel.membership.peer_health import HealthObservation, PeerHealth
-from tests.support.swim_machine import Bed, origin, record, sent, told
+from tests.support.swim_machine import Bed, origin, record, sent
 
 B = record("b")
 
@@ -35,11 +35,11 @@ def test_a_member_that_ignores_a_reminder_is_suspected_and_waited_for_only_once(
     assert ReminderEnded(9) not in bed.swim.remind(bed.now, "b", 9)
 
 
-def test_older_release_is_suspected_and_its_refutation_ends_the_reminder() -> None:
+def test_a_refutation_ends_the_reminder() -> None:
     bed = Bed().know(B)
-    assert B.with_liveness(Liveness.SUSPECT) in told(
-        bed.swim.remind(bed.now, "b", 7, is_unsupported=True)
-    )
+    bed.swim.remind(bed.now, "b", 7)
+    assert ReminderEnded(7) not in bed.run(0.35)
+    assert bed.liveness("b") == "suspect"
     bed.hear(Update(record("b", 2)), by=record("b", 2))
     assert ReminderEnded(7) in bed.run(0.11)
 

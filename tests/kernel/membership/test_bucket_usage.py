@@ -20,7 +20,6 @@ LOCAL_IDS = {USED.bucket_id, RECREATED.bucket_id}
 def make_survey(has_hints=False):
     view = StubView("n1", "n2")
     view.add_peer("stranger")
-    view.protocol.older["n2"] = BucketUsageRead.since
     view.responders["n2"] = lambda request: BucketUsageReply([b"remote"])
     table = make_table([USED, RECREATED, play("empty", "c", REAL_MS)])
     now(table.committer.submit(lambda txn: txn.put("records", USED.bucket_id + b"key", b"row")))
@@ -52,7 +51,6 @@ def test_a_node_answers_for_itself_or_for_its_whole_cluster():
     [
         lambda view: view.mark_down("n2"),
         lambda view: view.peers.by_name.clear(),
-        lambda view: view.protocol.older.update(n2=BucketUsageRead.since - 1),
         lambda view: view.responders.update(n2=hang),
         lambda view: view.responders.update(n2=refuse),
         lambda view: view.responders.update(n2=lambda request: BucketUsageReply(None)),
@@ -70,12 +68,8 @@ def test_a_node_with_hints_cannot_tell():
 
 
 @pytest.mark.parametrize(("ids", "result"), [(None, None), ([b"a"], {b"a"})])
-def test_only_a_peer_that_knows_the_request_is_asked(ids, result):
+def test_a_peer_is_asked_for_its_whole_cluster(ids, result):
     view, survey = make_survey()
     view.responders["n2"] = lambda request: BucketUsageReply(ids)
-    hellos = [make_hello("n2", speaks=(1, BucketUsageRead.since - age)) for age in (0, 1)]
-    assert [view.run(survey.query_peer(view.replica("n2"), hello)) for hello in hellos] == [
-        result,
-        None,
-    ]
+    assert view.run(survey.query_peer(view.replica("n2"), make_hello("n2"))) == result
     assert view.sent == [("n2", BucketUsageRead(BIRTH, True))]

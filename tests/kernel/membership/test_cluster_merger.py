@@ -18,18 +18,17 @@ from dynamo.kernel.model.formats.entries import permissions_prefix
 from dynamo.kernel.model.merged_settings import Terms
 from dynamo.kernel.model.purge_evidence import JournalCoverage
 from dynamo.kernel.model.reconciliation import RETENTION_MS
-from dynamo.kernel.model.table_merge import MERGE_PREFIX, ClusterTable, Merge
+from dynamo.kernel.model.table_merge import MERGE_PREFIX, Merge
 from dynamo.kernel.replica.bucket_sync import handle_bucket_list
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
-from dynamo.kernel.wire.control_messages import ForeignBucketList, JournalRead, JournalReply
-from dynamo.kernel.wire.peer_messages import BucketList, BucketsReply
-from dynamo.kernel.wire.protocol import RETAINED_BUCKETS, UNKNOWN
+from dynamo.kernel.wire.control_messages import JournalRead, JournalReply
+from dynamo.kernel.wire.peer_messages import BucketsReply
 from dynamo.kernel.wire.standing import Standing
 from dynamo.runtime.worker_threads import run_inline
 from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.kernel.model.test_merge_conflicts import create, describe, edit, plan
-from tests.support.bucket_tables import INTERIM_MS, KEY, NOW_MS, REAL_MS, plan_by_age, play
+from tests.support.bucket_tables import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
 from tests.support.disk import now
 from tests.support.logs import hearing
 from tests.support.stub_members import BIRTH, StubView, make_hello
@@ -133,15 +132,6 @@ def test_a_node_without_a_layout_or_of_that_lineage_has_nothing_to_merge(node, b
     node.merger.require_reconciled(OTHER_LINEAGE)
 
 
-@pytest.mark.parametrize(
-    ("version", "request_type"),
-    [(ForeignBucketList.since, ForeignBucketList), (ForeignBucketList.since - 1, BucketList)],
-)
-def test_an_older_release_gets_the_request_that_it_knows(node, version, request_type):
-    node.store_merge(replace(STRANGER, speaks=(1, version)))
-    assert node.view.sent == [("n2", request_type(""))]
-
-
 @pytest.mark.parametrize("page_size", [1, 2])
 def test_every_page_of_both_tables_is_reconciled(monkeypatch, page_size):
     monkeypatch.setattr(bucket, "PAGE_BUCKETS_MAX", page_size)
@@ -194,23 +184,6 @@ def test_a_listing_is_dropped_if_the_node_has_joined_that_cluster_meanwhile(node
     reply.callback(BucketsReply((INTERIM,), True))
     assert now(done)
     assert node.list_names() == ["b"]
-
-
-@pytest.mark.parametrize(
-    ("version", "is_reconciled"),
-    [(UNKNOWN, True), (RETAINED_BUCKETS - 1, False), (RETAINED_BUCKETS, True)],
-)
-def test_nothing_is_renumbered_while_a_member_would_free_it(node, version, is_reconciled):
-    node.view.protocol.older["n3"] = version
-    now(
-        node.table.merge(
-            plan_by_age(
-                ClusterTable(BIRTH, {"b": REAL}), ClusterTable(OTHER_LINEAGE, {"b": INTERIM})
-            ).entries
-        )
-    )
-    assert node.reconcile()
-    assert (node.table.get("b") != REAL) == is_reconciled
 
 
 @pytest.mark.parametrize("is_local_empty", [False, True])
@@ -317,22 +290,19 @@ class LateNode(MergingNode):
         self.list_table = self.view.responders["n2"]
         self.add_member("n2", 5)
 
-    def add_member(self, name, after, lineage=OTHER_LINEAGE, version=JournalRead.since):
+    def add_member(self, name, after, lineage=OTHER_LINEAGE):
         self.view.peers.by_name[name] = SimpleNamespace(
             replica=self.view.replica(name),
             is_running=True,
             member=SimpleNamespace(lineage=lineage),
         )
-        self.view.protocol.older[name] = version
         reply = JournalReply(JournalCoverage(after, after))
         self.view.responders[name] = lambda request: (
             reply if isinstance(request, JournalRead) else self.list_table(request)
         )
 
     def meet(self, **changes):
-        hello = replace(
-            STRANGER, standing=Standing(OTHER_LINEAGE, 1), layout=9, speaks=(1, JournalRead.since)
-        )
+        hello = replace(STRANGER, standing=Standing(OTHER_LINEAGE, 1), layout=9)
         self.reconcile(replace(hello, **changes))
         return [call.args[0][0].coverage.after for call in self.run.call_args_list]
 
@@ -341,7 +311,6 @@ def test_a_late_node_replays_the_longest_journal_of_the_other_cluster_once(monke
     node = LateNode(monkeypatch)
     node.add_member("longer", 1)
     node.add_member("own", 0, lineage=BIRTH)
-    node.add_member("old", 0, version=JournalRead.since - 1)
     node.add_member("stopped", 0)
     node.view.peers.by_name["stopped"].is_running = False
     assert node.meet() == node.meet(name="n3") == [1]
@@ -356,7 +325,6 @@ def test_a_late_node_replays_the_longest_journal_of_the_other_cluster_once(monke
     [
         ("no record", {}),
         (RECORD, {"standing": Standing(OTHER_LINEAGE)}),
-        (RECORD, {"speaks": (1, JournalRead.since - 1)}),
         (RECORD, {"layout": 1}),
     ],
 )

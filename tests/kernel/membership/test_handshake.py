@@ -61,6 +61,7 @@ def hello(who: str, buckets: str, **more: Any) -> NodeInfo:
         buckets=buckets,
         objects=0,
         bytes=0,
+        speaks=SPEAKS,
     )
     return msgspec.structs.replace(said, **more)
 
@@ -156,6 +157,8 @@ class Bench:
     def record_sync(self, name: str) -> None: ...
 
     def report_unreachable(self, name: str) -> None: ...
+
+    def report_refused(self, peer: PeerState) -> None: ...
 
     async def learn_layout(self, replica: Any, hello: NodeInfo) -> None:
         self.learnt.append((replica.name, hello.layout))

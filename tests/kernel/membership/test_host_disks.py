@@ -10,7 +10,7 @@ from dynamo.kernel.membership.layout.host_processes import GATHER_S
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
-from tests.support.host_members import FIRST, LARGE, LAYOUT, SMALL, host_members, sizes
+from tests.support.host_members import LARGE, LAYOUT, SMALL, host_members, sizes
 
 ELSEWHERE = Layout(1, 1, (RingMember("n2"),))
 
@@ -24,14 +24,6 @@ def test_a_host_without_a_working_disk_does_not_join() -> None:
     host = host_members([replace(SMALL, fault="is gone")])
     assert not host.own_members(ELSEWHERE)
     assert not host.founders()
-
-
-def test_disks_get_no_sizes_beside_a_member_that_would_ignore_them() -> None:
-    plain = Layout(1, 1, (FIRST, RingMember("n2")))
-    host = host_members([SMALL], ready=["n1/2"], older=["n2"])
-    assert (host.own_members(plain), host.own_members(ELSEWHERE)) == ((FIRST,), ())
-    assert host.invited_count(plain) == 1
-    assert "Upgrade n2" in host.shortfall_reason(plain)
 
 
 def test_a_host_that_has_lost_its_list_keeps_the_disks_that_the_ring_knows() -> None:

@@ -33,7 +33,7 @@ from dynamo.kernel.storage.records import (
     record_rows,
     set_aside,
 )
-from dynamo.kernel.wire.control_messages import JournalRead, JournalReply
+from dynamo.kernel.wire.control_messages import JournalReply
 from dynamo.kernel.wire.standing import Standing
 from tests.support.disk import BUCKET_ID, Disk, draft, now
 from tests.support.stub_members import BIRTH, PREPARED, StubView, hang, refuse
@@ -154,14 +154,13 @@ def test_a_corrupt_page_is_a_gap_that_only_a_complete_journal_closes(node, secon
     assert node.run() == (COMPLETE if second_coverage == COMPLETE else gap)
 
 
-def test_a_member_is_silent_only_if_it_is_up_and_keeps_a_journal(node):
+def test_a_member_is_silent_only_if_it_is_up(node):
     node.view.responders["n2"] = hang
-    node.view.protocol.older["n2"] = JournalRead.since
     node.offer("n3", JournalCoverage())
     assert node.run() is None
     assert node.search.silent_members == ["n2"]
     node.view.mark_down("n2")
-    node.view.protocol.older["n3"] = JournalRead.since - 1
+    node.view.mark_down("n3")
     node.view.sent.clear()
     assert node.run() is None
     assert (node.search.silent_members, node.view.sent) == ([], [])

@@ -51,7 +51,7 @@ class Outage:
     """The evicted members that are up, but have not rejoined."""
 
     older: frozenset[str] = frozenset()
-    """The members whose release knows no evictions."""
+    """The members whose last known release is refused. Running or not, they await an upgrade."""
 
     def list_down_units(self) -> tuple[str, ...]:
         """Return the units that are down, except those that are leaving already."""
@@ -131,7 +131,10 @@ def _check_outage(outage: Outage, units: Collection[str]) -> Iterator[str]:
             "known there. Reduce the load, or add CPUs."
         )
     if outage.older:
-        yield f"It needs release 0.7.0 or later on {format_names(hosts_of(outage.older))}."
+        yield (
+            f"The release on {format_names(hosts_of(outage.older))} is too old. Upgrade each such "
+            "node, or remove it with `dynamo ring remove` if it is lost."
+        )
     if layout.stage == "going":
         yield "The last ring change must finish first."
     if (host_count := count_hosts(survivors)) < min(copies, count_hosts(layout.next_members)):

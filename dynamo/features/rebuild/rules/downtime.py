@@ -48,7 +48,7 @@ class Pause(msgspec.Struct, frozen=True):
     """Its end in Unix milliseconds, or 0."""
 
     seconds: int = PAUSE_MAX_S
-    """Its duration, which release 0.7.0 does not store."""
+    """Its duration. The longest applies if none is stored."""
 
 
 @attrs.define

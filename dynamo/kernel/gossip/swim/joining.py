@@ -7,8 +7,7 @@ It also retries dead or stopped members and unresponsive seeds indefinitely, at 
 heals partitions of any duration, and finds a member that returns empty while its seeds are down.
 
 A host's secondary processes use its primary as their only seed, and wait for its invitation
-(`MemberRecord.invited_process_count`). So they never form a cluster of their own, and older
-releases never see them.
+(`MemberRecord.invited_process_count`). So they never form a cluster of their own.
 """
 
 from __future__ import annotations

@@ -267,16 +267,13 @@ class SwimMachine:
                 self.prober.probe_soon(entry)
         return self._leave_call()
 
-    def remind(
-        self, now: float, name: str, number: int, *, is_unsupported: bool = False
-    ) -> list[Effect]:
+    def remind(self, now: float, name: str, number: int) -> list[Effect]:
         """Notify a member that it has missed a change. Emits `ReminderEnded(number)` when done.
 
-        `number` must be positive and unique among pending reminders. `is_unsupported` means the
-        member's release does not support reminders.
+        `number` must be positive and unique among pending reminders.
         """
         if self._enter_call(now):
-            self._reminders.remind(name, number, is_unsupported=is_unsupported)
+            self._reminders.remind(name, number)
         else:
             self._local.effects.append(ReminderEnded(number))
         return self._leave_call()

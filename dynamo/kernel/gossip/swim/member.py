@@ -95,7 +95,7 @@ class MemberRecord(msgspec.Struct, frozen=True, array_like=True):
     synced: int = 0
     """The latest layout version for which this member has received all its data."""
     lineage: int = 0
-    """The id of the member's cluster, or 0 if it has no layout or runs a release before 0.7.0."""
+    """The id of the member's cluster, or 0 if it has no layout or advertises no id."""
 
     @property
     def order(self) -> tuple[int, int, int]:

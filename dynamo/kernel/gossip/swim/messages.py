@@ -97,8 +97,7 @@ class State(msgspec.Struct, frozen=True, array_like=True):
     hosts: tuple[int, ...] = ()
     """A checksum of each known host's name and address (`dynamo.kernel.gossip.swim.lineages`)."""
     is_to_seed: bool = False
-    """True if the sender asks to join the receiver, or has admitted its cluster. Releases before
-    0.10.0 then merge unconditionally."""
+    """True if the sender asks to join the receiver, or has admitted its cluster."""
     is_seeking: bool = False
     """True if the receiver is a seed whose address has never belonged to the sender's cluster."""
 

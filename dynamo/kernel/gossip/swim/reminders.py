@@ -2,7 +2,7 @@
 
 A member can pass every probe yet miss changes, if its TCP port is blocked or its disk fails. If it
 does not acknowledge a reminder, it is suspected. The suspicion reaches it through gossip, and
-refuting it also triggers catch-up. This works even with older releases, which drop reminders.
+refuting it also triggers catch-up.
 """
 
 from __future__ import annotations
@@ -39,7 +39,6 @@ class PendingReminder:
     """An unacknowledged `Reminder`."""
 
     name: str
-    suspect_after: int
     transmissions: int = 0
     suspected_incarnation: int | None = None
     """The incarnation of the member that this node has suspected."""
@@ -62,18 +61,17 @@ class ReminderSender:
     _liveness: LivenessRules
     _pending: dict[int, PendingReminder] = attrs.field(factory=dict)
 
-    def remind(self, name: str, number: int, *, is_unsupported: bool = False) -> None:
+    def remind(self, name: str, number: int) -> None:
         """Notify a member that it has missed a change. Emits `ReminderEnded(number)` when done.
 
         Completes immediately if the member ignored an earlier reminder and has not refuted since.
-        If `is_unsupported`, the member does not support reminders, and is suspected immediately.
         """
         entry = self._table.get(name)
         if entry is not None and entry.ignored_reminder == entry.member.order:
             self._send(entry, number)
             self._local.effects.append(ReminderEnded(number))
             return
-        self._pending[number] = PendingReminder(name, 0 if is_unsupported else SUSPECT_AFTER)
+        self._pending[number] = PendingReminder(name)
         self._retransmit(number)
 
     def report_unreachable(self, name: str) -> None:
@@ -93,7 +91,7 @@ class ReminderSender:
             entry.ignored_reminder = entry.member.order
             self._finish_reminder(number)
         else:
-            if reminder.transmissions == reminder.suspect_after:
+            if reminder.transmissions == SUSPECT_AFTER:
                 reminder.suspected_incarnation = entry.member.incarnation
                 if entry.member.liveness is Liveness.ALIVE:
                     self._liveness.suspect(entry, refused=False)
@@ -112,7 +110,6 @@ class ReminderSender:
         return True
 
     def _send(self, entry: MemberEntry, number: int) -> None:
-        # Piggyback no updates: older releases drop the whole datagram.
         self._disseminator.send(entry.member.address, Reminder(self._local.origin, number))
 
     def _finish_reminder(self, number: int) -> None:

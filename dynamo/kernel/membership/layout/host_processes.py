@@ -1,9 +1,9 @@
 """Decides which of a host's processes and disks should be in the ring.
 
 The host's primary member acts for all its processes (`dynamo.kernel.hosts`). Once it has found the
-cluster and no member runs an older release, it invites the others by gossip
-(`dynamo.kernel.gossip.swim.joining`). The whole host then joins in one ring change. Changes of
-process count, zone, weight or disks (`dynamo.kernel.ring.layout.host_disks`) work the same way.
+cluster, it invites the others by gossip (`dynamo.kernel.gossip.swim.joining`). The whole host then
+joins in one ring change. Changes of process count, zone, weight or disks
+(`dynamo.kernel.ring.layout.host_disks`) work the same way.
 """
 
 from __future__ import annotations
@@ -19,12 +19,9 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.kernel.gossip.swim.member import Role
 from dynamo.kernel.hosts import host_of, is_first, member_name, process_index_of
 from dynamo.kernel.membership.peer_table import PeerTable
-from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
 from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDiskList, members_with_disks
 from dynamo.kernel.ring.layout.layout import NONE, Layout, members_on_host, without_members
 from dynamo.kernel.ring.ring import RingMember
-from dynamo.kernel.wire.protocol import BALANCED_FRAGMENTS, DISK_SIZES, MULTI_PROCESS_HOSTS
-from dynamo.text.phrases import format_names
 
 GATHER_S = 15.0
 """How long a ring change waits for another process of a host before it starts without it."""
@@ -55,7 +52,6 @@ class HostMembers:
     count: int
     disks: HostDiskList
     peers: PeerTable
-    protocol: ProtocolVersionTracker
     clock: IReactorTime
 
     approval: ReadmissionApproval | None = None
@@ -66,19 +62,10 @@ class HostMembers:
 
     def invited_count(self, layout: Layout) -> int:
         """Return how many of this host's processes may gossip, including those being drained."""
-        if disks := self.disks.entries:
-            count = 1 + max(disk.index for disk in disks)
-            version = DISK_SIZES
-        else:
-            count = self.count
-            version = MULTI_PROCESS_HOSTS
-        allowed_count = 1 if count == 1 or self._older_members(layout, version) else count
-        return max(
-            [
-                allowed_count,
-                *(1 + process_index_of(name) for name in layout.members_of(self.me.name)),
-            ]
-        )
+        disks = self.disks.entries
+        count = 1 + max(disk.index for disk in disks) if disks else self.count
+        ring_counts = (1 + process_index_of(name) for name in layout.members_of(self.me.name))
+        return max([count, *ring_counts])
 
     def has_disks(self, layout: Layout) -> bool:
         """Return True if this host has data disks in its configuration or in the ring."""
@@ -96,8 +83,6 @@ class HostMembers:
         """Return the ring members to propose for this host, or () if it is not ready to join."""
         if self.has_disks(layout):
             current_members = members_on_host(layout.next_members, self.me.name)
-            if self._older_members(layout, DISK_SIZES):
-                return current_members
             ready_members, unready_disks = self._plan_disk_members(self.me, layout)
             return (
                 self._check_gathering_done(
@@ -105,9 +90,8 @@ class HostMembers:
                 )
                 and ready_members
             ) or current_members
-        count = min(self.count, self.invited_count(layout))
-        ready_members = self._ready_members(self.me, count, layout)
-        if self._check_gathering_done(len(ready_members), count):
+        ready_members = self._ready_members(self.me, self.count, layout)
+        if self._check_gathering_done(len(ready_members), self.count):
             return ready_members
         return tuple(member for member in ready_members if _is_member(layout, member.name))
 
@@ -127,12 +111,12 @@ class HostMembers:
         """Return the initial members of a new cluster, or () if this node must not bootstrap one
         now."""
         primaries = self.peers.founders(self.me)
-        if not primaries or self._older_members(NONE):
+        if not primaries:
             return primaries
         ready_members: list[RingMember] = []
         expected_count = 0
         for primary in primaries:
-            if self._disks_of(primary.name) and not self._older_members(NONE, DISK_SIZES):
+            if self._disks_of(primary.name):
                 host_members, unready_disks = self._plan_disk_members(primary, NONE)
                 expected_count += len(host_members) + len(unready_disks)
             else:
@@ -154,14 +138,6 @@ class HostMembers:
         primaries = [
             primary for primary, is_ready in self.peers.joiners(layout).items() if is_ready
         ]
-        if layout.has_secondary_members or any(
-            self._process_count(m.name) > 1 for m in (self.me, *primaries)
-        ):
-            if self._older_members(layout):
-                return []  # Each host proposes its own join.
-            primaries = [
-                m for m in primaries if self.protocol.version_of(m.name) >= MULTI_PROCESS_HOSTS
-            ]
         hosts = [
             self._ready_members(primary, self._process_count(primary.name), layout)
             for primary in primaries
@@ -199,11 +175,6 @@ class HostMembers:
         if not is_first(name) or not 0 < in_use < self.count:
             return ""
         usage = f"{name} uses {in_use} of its {self.count} processes"
-        if older_members := self._older_members(layout):
-            return (
-                f"{usage} until all members run this release. "
-                f"Upgrade {format_names(older_members)}."
-            )
         ready_count = len(self._ready_members(self.me, self.count, layout))
         if ready_count < self.count and self._check_gathering_done(ready_count, self.count):
             unready_name = member_name(name, ready_count)
@@ -212,12 +183,6 @@ class HostMembers:
 
     def _disk_shortfall_reason(self, layout: Layout) -> str:
         name = self.me.name
-        if older_members := self._older_members(layout, DISK_SIZES):
-            return (
-                f"The disks of {name} are assigned partitions only when all members run this "
-                "release. "
-                f"Upgrade {format_names(older_members)}."
-            )
         ready_members, unready_disks = self._plan_disk_members(self.me, layout)
         if unready_disks and self._check_gathering_done(
             len(ready_members), len(ready_members) + len(unready_disks)
@@ -240,13 +205,6 @@ class HostMembers:
         if record is not None and record.is_running:
             return advice
         return f"{advice} {MISSED_ROTATION.format(host=self.me.name)}"
-
-    def _older_members(self, layout: Layout, version: int = MULTI_PROCESS_HOSTS) -> list[str]:
-        """Return the members too old for multi-process or multi-disk hosts; they would misplace
-        data."""
-        if not layout.version:
-            return [name for name in self.peers.by_name if self.protocol.version_of(name) < version]
-        return [] if self.protocol.all_support(version) else self.protocol.members_before(version)
 
     def _process_count(self, host: str) -> int:
         record = self.peers.record(host)
@@ -276,7 +234,7 @@ class HostMembers:
         current_members = members_on_host(layout.next_members, primary.name)
         unready_disks = [d for d in disks if d.state == "stays" and not (d.fault or is_ready(d))]
         # The placement algorithm is chosen at bootstrap, because changing it would move data.
-        is_new = not (layout.version or self._older_members(layout, BALANCED_FRAGMENTS))
+        is_new = not layout.version
         primary = replace(primary, balances_fragments=is_new or layout.balances_fragments)
         return members_with_disks(primary, disks, current_members, is_ready), unready_disks
 

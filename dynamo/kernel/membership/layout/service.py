@@ -17,7 +17,6 @@ from functools import partial
 from random import Random
 from typing import Any, Protocol
 
-from msgspec.structs import replace
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.task import deferLater
@@ -54,7 +53,6 @@ from dynamo.kernel.wire.control_messages import (
     make_acceptor_reply,
 )
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
-from dynamo.kernel.wire.protocol import WITHDRAWN_READMISSIONS
 from dynamo.log import make_logger
 from dynamo.runtime.worker_threads import Executor
 
@@ -103,9 +101,6 @@ class LayoutHost(Protocol):
 
     def was_reached_over_tcp(self) -> bool:
         """Return True if a member has reached this node over TCP."""
-
-    def restore_dropped_fields(self, layout: Layout) -> Layout:
-        """Restore the fields of a decided layout that an older release has dropped."""
 
     def invite_processes(self) -> None:
         """Announce by gossip how many of this host's processes may join."""
@@ -304,9 +299,7 @@ class LayoutService:
         be on disk without this node ever using it.
         """
         completion: Deferred[None] = Deferred()
-        Deferred.fromCoroutine(
-            self._adopt(self._host.restore_dropped_fields(layout))
-        ).chainDeferred(completion)
+        Deferred.fromCoroutine(self._adopt(layout)).chainDeferred(completion)
         await completion
 
     async def _adopt(self, layout: Layout) -> None:
@@ -612,10 +605,7 @@ class LayoutService:
         members = base.next_members
         for host_members in (own_members, *processes.joiners(base)):
             members = replace_host_members(members, *host_members)
-        layout = base.change(members, lost=processes.lost_members())
-        if layout is None or self._view.protocol.all_support(WITHDRAWN_READMISSIONS):
-            return layout
-        return replace(layout, returning=())  # Older acceptors would store another value.
+        return base.change(members, lost=processes.lost_members())
 
     def _without_lost_disks(self, base: Layout) -> Layout | None:
         """Return a layout that stops waiting for disks that failed while they were being

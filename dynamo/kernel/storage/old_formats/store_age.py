@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from dynamo.kernel.storage.disk.engine import View
-from dynamo.kernel.storage.facts import INODE_KEY, RELEASE, STORE_EPOCH, read_optional_fact
+from dynamo.kernel.storage.facts import RELEASE, STORE_EPOCH, read_optional_fact
+from dynamo.kernel.wire.protocol import UNKNOWN, UNVERSIONED
 
 _UNNUMBERED_RELEASES = (b"", *(b"0.%d." % minor for minor in range(7)))
+_NUMBERED_PROTOCOL = 8
 
 
 def predates_access_keys(view: View) -> bool:
@@ -21,13 +23,14 @@ def has_unnumbered_purges(view: View) -> bool:
     return read_optional_fact(view, RELEASE)[:4] in _UNNUMBERED_RELEASES
 
 
-def has_run_protocol_2(view: View) -> bool:
-    """Return True if 0.1.0 has used a store that has no row with the members' protocol versions.
+def is_unnumbered_protocol(version: int) -> bool:
+    """Return True if a member with this stored protocol version has purged without numbers."""
+    return UNKNOWN < version < _NUMBERED_PROTOCOL
 
-    The first release never wrote the row `INODE_KEY`.
-    """
-    is_early = read_optional_fact(view, RELEASE) in (b"", b"0.1.0")
-    return is_early and bool(read_optional_fact(view, INODE_KEY))
+
+def convert_protocol(stored_version: int) -> int:
+    """Return a member's protocol version. For releases before 0.2.0, a 0 may be stored."""
+    return stored_version or UNVERSIONED
 
 
 def read_store_epoch(view: View, incarnation: int) -> str:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from dynamo.kernel.hosts import format_member, host_of, members_by_host
 from dynamo.kernel.quorum.counting import majority
+from dynamo.kernel.wire.protocol import UPGRADE_ADVICE
 from dynamo.ops.problems.rules.bucket_rules import (
     describe_failing_buckets,
     describe_what_still_works,
@@ -68,8 +69,9 @@ _ABSENCE_CODES = ("partitions_unreadable", "fragments_missing", "freeing_waits",
 _RANKS = {"bad": 0, "warn": 1, "note": 2}
 _FIX_CONFIGURATION = Remedy(
     "On the mismatched node, set cluster.name, cluster.partitions, cluster.secret and "
-    "replication.n to the values of the nodes that hold the data, and run a compatible release."
+    "replication.n to the values of the nodes that hold the data."
 )
+_UPGRADE = Remedy(UPGRADE_ADVICE)
 _GIVE_SECRET = Remedy(
     'Give all nodes the same long random cluster.secret, in the three steps under "Changing '
     'secrets" in docs/guides/security.md. A change in a single step would leave the nodes '
@@ -206,7 +208,7 @@ def _not_joined_remedies(snapshot: HealthSnapshot) -> tuple[Remedy, ...]:
     if expired_hosts := list_expired(snapshot, *snapshot.expired):
         return (renewal_remedy(expired_hosts),)
     if snapshot.mismatch:
-        return (_FIX_CONFIGURATION,)
+        return (_UPGRADE if snapshot.incompatible else _FIX_CONFIGURATION,)
     if any(peer.is_unresolved for peer in snapshot.peers):
         return (*dns_remedies(snapshot), _CHECK_SEEDS)
     if snapshot.unreached_by or any(peer.tcp_blocked for peer in snapshot.peers):
@@ -221,7 +223,7 @@ def _quorum_lost_problem(snapshot: HealthSnapshot) -> Problem:
     summary = f"{up_count} up. Down: {down_names}."
     if running_nodes := _describe_running_nodes(snapshot):
         summary = f"{up_count} serving. {running_nodes}"
-        if down_hosts := set(snapshot.silent).difference(snapshot.outdated, snapshot.rejecting):
+        if down_hosts := set(snapshot.silent) - _list_running(snapshot):
             summary += f" Down: {format_names(down_hosts)}."
     if any(peer.tcp_blocked for peer in snapshot.peers):
         summary = (
@@ -281,7 +283,7 @@ def _outage_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
 def _outage_remedies(snapshot: HealthSnapshot) -> tuple[Remedy, ...]:
     """Return the remedies for the members that this node cannot reach."""
     blocked_hosts = [peer.name for peer in snapshot.peers if peer.tcp_blocked]
-    explained_hosts = (*blocked_hosts, *snapshot.slow, *snapshot.outdated, *snapshot.rejecting)
+    explained_hosts = (*blocked_hosts, *snapshot.slow, *_list_running(snapshot))
     silent_hosts = [name for name in snapshot.silent if name not in explained_hosts]
     suspected_hosts = [p.name for p in snapshot.peers if p.is_running and p.name in silent_hosts]
     down_hosts = [name for name in silent_hosts if name not in suspected_hosts]
@@ -323,7 +325,14 @@ def _rejoin_remedies(snapshot: HealthSnapshot) -> Iterator[Remedy]:
             f"Let {format_names(snapshot.outdated)} recover. The warning about the outdated data "
             "directory says whether that needs a decision. A restart does not help."
         )
+    if snapshot.incompatible:
+        yield _UPGRADE
     yield from (secret_remedy(snapshot, n) for n in snapshot.rejecting if n in snapshot.silent)
+
+
+def _list_running(snapshot: HealthSnapshot) -> set[str]:
+    """Return the hosts that are running, but do not serve."""
+    return {*snapshot.outdated, *snapshot.incompatible, *snapshot.rejecting}
 
 
 def _describe_running_nodes(snapshot: HealthSnapshot) -> str:
@@ -333,7 +342,11 @@ def _describe_running_nodes(snapshot: HealthSnapshot) -> str:
     cause = "with an untrusted certificate" if is_untrusted else "with another secret"
     if list_expired(snapshot, *rejecting_hosts):
         cause = "cut off by an expired certificate"
-    groups = {"outdated": snapshot.outdated, cause: rejecting_hosts}
+    groups = {
+        "outdated": snapshot.outdated,
+        "with an incompatible release": snapshot.incompatible,
+        cause: rejecting_hosts,
+    }
     return " ".join(
         f"Up, but {state}: {format_names(names)}." for state, names in groups.items() if names
     )
@@ -342,7 +355,7 @@ def _describe_running_nodes(snapshot: HealthSnapshot) -> str:
 def _blame_running_nodes(problem: Problem, snapshot: HealthSnapshot) -> Problem:
     """Replace a feature's advice to start or remove nodes, if all that it misses are up."""
     missing_hosts = {*snapshot.silent, *map(host_of, snapshot.silent_processes)}
-    running_hosts = {*snapshot.outdated, *snapshot.rejecting}
+    running_hosts = _list_running(snapshot)
     if problem.code in _ABSENCE_CODES and missing_hosts and missing_hosts <= running_hosts:
         state = "outdated" if missing_hosts == {*snapshot.outdated} else "not serving"
         message = problem.says.replace("Down or unreachable:", f"Up, but {state}:")
@@ -362,9 +375,11 @@ def _peer_problems(snapshot: HealthSnapshot, peer: PeerSnapshot) -> Iterator[Pro
     if peer.mismatch:
         message = f"{peer.name} {peer.mismatch}."
         impact = "The two nodes are incompatible."
-        yield Problem(
-            "neighbour_differs", "warn", peer.name, message, impact, (_FIX_CONFIGURATION,)
-        )
+        remedy = _FIX_CONFIGURATION
+        if peer.name in snapshot.incompatible:
+            impact = "The two nodes exchange no data. Writes are kept as hints, so nothing is lost."
+            remedy = _UPGRADE
+        yield Problem("neighbour_differs", "warn", peer.name, message, impact, (remedy,))
     if peer.downtime_s >= DOWN_GRACE_S or (peer.downtime_s and peer.name not in snapshot.slow):
         yield _node_down_problem(snapshot, peer)
     if peer.refilling:

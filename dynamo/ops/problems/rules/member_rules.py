@@ -159,7 +159,7 @@ def _zone_outage_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
 
 def _mixed_releases_problem(snapshot: HealthSnapshot) -> Problem:
     summary = ", ".join(
-        f"{release or 'an older one'} ({format_names(snapshot.releases[release])})"
+        f"{release} ({format_names(snapshot.releases[release])})"
         for release in sorted(snapshot.releases, key=release_sort_key)
     )
     return Problem(

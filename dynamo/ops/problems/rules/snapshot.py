@@ -345,6 +345,9 @@ class HealthSnapshot:
     outdated: tuple[str, ...] = ()
     """The other nodes that are up, but have a process with an outdated data directory."""
 
+    incompatible: tuple[str, ...] = ()
+    """The other nodes that are up, but share no protocol version with this one."""
+
     rejecting: tuple[str, ...] = ()
     """The other nodes that count as down, but are running with another secret."""
 
