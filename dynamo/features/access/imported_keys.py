@@ -41,7 +41,6 @@ async def import_key(
     """Create, update or re-enable a key. Raise `KeyExists` if an unrelated key has its id."""
     check_key_id(key.id)
     validate_policy(policy)
-    keys.require_policy_support()
     sealed_secret = await keys.sealing.seal(key.id, keys.choose_secret(key.secret))
     user = policy.minio_user
     account = None if user == key.id else ServiceAccount(user, account_name)
@@ -127,7 +126,6 @@ async def set_inherited_policy(keys: AccessKeyManager, key_id: str, text: str) -
 
 async def disable_key(keys: AccessKeyManager, key_id: str, secret: str | None) -> None:
     """Disable a key that was imported or whose secret matches. Otherwise raise `KeyExists`."""
-    keys.require_policy_support()
 
     def edit(key: StoredKey) -> StoredKey:
         if not key.imported_secret and keys.unseal(key_id, key.secret) != secret:

@@ -28,7 +28,6 @@ from dynamo.errors import (
     marking_rejections,
 )
 from dynamo.features.access.key_audit import KeyChangeRecorder
-from dynamo.features.access.new_policy import require_policy_grammar
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,
@@ -48,11 +47,6 @@ from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.requests import Attempt, never_disconnects
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import ADMIN, FIRST_KEY_ENTRY, FORMER_ADMIN
-from dynamo.kernel.wire.protocol import (
-    GLOBAL_GRANTS,
-    IDENTITY_POLICIES,
-    KEY_OVERLAPS,
-)
 from dynamo.ops.cluster.roster import list_all_members
 from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
 from dynamo.text.redaction import describe_unknown_login, redact_key_id
@@ -214,10 +208,6 @@ class AccessKeyManager:
         `BadRequest` and `QuorumNotMet`.
         """
         new_key = NewKey(key_id, self.choose_secret(secret))
-        if old_until_ms:
-            self.buckets.require_protocol_version(
-                KEY_OVERLAPS, "Key rotation with an overlap needs release 0.4"
-            )
         is_proposed = False
 
         def edit(key: StoredKey) -> StoredKey:
@@ -251,12 +241,9 @@ class AccessKeyManager:
         await self.change(key_id, edit)
 
     def check_policy(self, policy: KeyPolicy | None) -> None:
-        """Raise `PolicyError` or `UnsupportedFeature` if no key can have this policy."""
+        """Raise `PolicyError` if no key can have this policy."""
         if policy is not None:
-            documents = validate_policy(policy)
-            self.require_policy_support()
-            for document in documents:
-                require_policy_grammar(document, self.buckets)
+            validate_policy(policy)
 
     async def change(self, key_id: str, edit: Callable[[StoredKey], StoredKey]) -> None:
         """Replace a key by the result of `edit`. Raises `NoSuchKey` and `QuorumNotMet`."""
@@ -273,12 +260,6 @@ class AccessKeyManager:
             await self.buckets.change_system_entry(key_entry_name(key_id), edit_entry)
         except NoSuchBucket:
             raise NoSuchKey(key_id) from None
-
-    def require_policy_support(self) -> None:
-        """Raise `UnsupportedFeature` unless all members support identity policies."""
-        self.buckets.require_protocol_version(
-            IDENTITY_POLICIES, "Identity policies need release 0.5"
-        )
 
     def _new_id(self) -> str:
         return KEY_ID_PREFIX + base64.b32encode(self.random_bytes(ID_CHARS)).decode()[:ID_CHARS]
@@ -383,10 +364,6 @@ class AccessKeyManager:
         """Raise if a key with `other_count` grants in the bucket cannot get this one."""
         if len(right.entry_name.encode()) > NAME_BYTES_MAX:
             raise BadRequest("bad_parameter", "The prefix and the key ID are too long together.")
-        if right.bucket_id == ALL_BUCKETS:
-            self.buckets.require_protocol_version(
-                GLOBAL_GRANTS, "A grant for all buckets needs release 0.4"
-            )
         if other_count >= GRANTS_PER_BUCKET_MAX:
             raise BadRequest(
                 "too_many_rights",

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.config.validation import TOKEN_CHARS_MIN
-from dynamo.errors import BadRequest, ResultReplaced, SettingsFull, UnsupportedFeature
+from dynamo.errors import BadRequest, ResultReplaced, SettingsFull
 from dynamo.features.access.keys import (
     AccessKeyManager,
     FormerToken,
@@ -54,7 +54,6 @@ from dynamo.kernel.model.names import (
     decode_bucket,
     decode_path,
 )
-from dynamo.kernel.wire.protocol import ADMIN_TOKEN_ROTATION
 from dynamo.ops.cluster.survey import SilentNode
 from dynamo.rest.json_body import BODY_BYTES_MAX, read_json
 from dynamo.rest.parameters import (
@@ -184,7 +183,7 @@ class KeyJson(msgspec.Struct):
     """Set if the key was a service account in MinIO."""
 
     created_by: KeyAuthor | None
-    """Null if that is not known, as for keys from before release 0.7.0."""
+    """Null if the key records no author."""
 
     rotated_by: KeyAuthor | None
     """The author of the latest rotation."""
@@ -264,7 +263,7 @@ class KeysApi:
         balancing="once",
         body=_NewKeyJson,
         responses={201: _MadeKeyJson, 204: ResponseSpec(None, "The dry run found no obstacle.")},
-        errors=(KeyExists, KeyRevoked, PolicyError, SettingsFull, UnsupportedFeature),
+        errors=(KeyExists, KeyRevoked, PolicyError, SettingsFull),
     )
     async def create_key(self, request: Request) -> HttpResponse:
         """Create an access key."""
@@ -301,7 +300,7 @@ class KeysApi:
         path=KEY_ID,
         body=_KeyRotationJson,
         responses={200: _MadeKeyJson},
-        errors=(NoSuchKey, UnsupportedFeature),
+        errors=(NoSuchKey,),
     )
     async def rotate_key(self, request: Request, key_id: str) -> HttpResponse:
         """Replace the secret of an access key, keeping its ID, permissions and buckets."""
@@ -392,17 +391,14 @@ class KeysApi:
         balancing="once",
         body=_NewTokenJson,
         responses={
-            204: ResponseSpec(None, "All nodes that are up accept the new token, and not the old.")
+            204: ResponseSpec(None, "All nodes that respond accept the new token, and not the old.")
         },
-        errors=(FormerToken, UnsupportedFeature),
+        errors=(FormerToken,),
     )
     async def replace_token(self, request: Request) -> HttpResponse:
         """Replace the admin token. A token set in a node's configuration stays valid there."""
         access_of(request).require_permanent_key("replace it")
         params = await read_json(request, _NewTokenJson)
-        self._keys.buckets.require_protocol_version(
-            ADMIN_TOKEN_ROTATION, "Replacing the admin token through the API needs release 0.4"
-        )
         await self._keys.set_admin_token(params.token)
         await deliver_token(self._coordinator.view, self._coordinator.bodies.clock, params.token)
         return HttpResponse(204, [])
@@ -450,7 +446,7 @@ class KeysApi:
         headers=IDEMPOTENCY_HEADER,
         body=_NewRightJson,
         responses={200: _GivenRightJson},
-        errors=(NoSuchKey, UnsupportedFeature, ResultReplaced),
+        errors=(NoSuchKey, ResultReplaced),
     )
     async def give_right_in_all(self, request: Request, key_id: str) -> HttpResponse:
         """Grant an access key a permission in all current and future buckets."""

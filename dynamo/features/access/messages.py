@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import SECRET_DELIVERY
 
 
 class TokenReply(PeerReply, frozen=True, tag=206):
@@ -14,7 +13,6 @@ class TokenDelivery(PeerRequest[TokenReply], frozen=True, tag=206):
     """Ask a member to update its file `secrets/admin`, if it has one."""
 
     lane = RELAYS
-    since = SECRET_DELIVERY
 
     token: str
 

@@ -7,12 +7,11 @@ from dynamo.features.access.rules.entries import key_entry_name, key_id_of
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.statements import Policy
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
-from dynamo.kernel.wire.protocol import POLICY_GRAMMAR_0_6, POLICY_GRAMMAR_0_7
 from dynamo.text.keys import is_key_id, is_session_arn
 
 
 def require_storable(policy: Policy, buckets: BucketCoordinator) -> None:
-    """Raise `PolicyError` for an unknown principal, `UnsupportedFeature` for an older member."""
+    """Raise `PolicyError` for an unknown principal."""
     unknown_principals = [
         key_id
         for key_id in sorted(policy.key_ids)
@@ -31,12 +30,7 @@ def require_storable(policy: Policy, buckets: BucketCoordinator) -> None:
         raise PolicyError(
             f"Invalid principal in policy: there is no user {unknown_principals[0]!r}."
         )
-    require_policy_grammar(policy, buckets)
 
 
 def require_policy_grammar(policy: Policy, buckets: BucketCoordinator) -> None:
-    """Raise `UnsupportedFeature` while a member cannot parse `policy`."""
-    if policy.needs_release_0_6:
-        buckets.require_protocol_version(POLICY_GRAMMAR_0_6, "This policy needs release 0.6")
-    if policy.needs_release_0_7:
-        buckets.require_protocol_version(POLICY_GRAMMAR_0_7, "This policy needs release 0.7")
+    """Do nothing, because every member can parse every valid policy."""

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import attrs
 import msgspec
 
-from dynamo.errors import AccessDenied, BadRequest, NoSuchBucket, NoSuchFile, UnsupportedFeature
+from dynamo.errors import AccessDenied, BadRequest, NoSuchBucket, NoSuchFile
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.imported_keys import (
     ImportResult,
@@ -123,7 +123,7 @@ class PoliciesApi:
         path=KEY_ID,
         body=_PolicyDocumentJson,
         responses={204: _APPLIED_RESPONSE},
-        errors=(NoSuchKey, UnsupportedFeature, PolicyError),
+        errors=(NoSuchKey, PolicyError),
     )
     async def set_key_policy(self, request: Request, key_id: str) -> HttpResponse:
         """Replace the identity policy of an access key."""
@@ -179,7 +179,7 @@ class PoliciesApi:
         path=KEY_ID,
         body=_KeyImportJson,
         responses={200: ImportResult},
-        errors=(KeyExists, UnsupportedFeature, PolicyError),
+        errors=(KeyExists, PolicyError),
     )
     async def import_minio_key(self, request: Request, key_id: str) -> HttpResponse:
         """Create or update a key that is enabled in MinIO. Changes made here are kept."""
@@ -205,7 +205,7 @@ class PoliciesApi:
         path=KEY_ID,
         body=_KeyDisablingJson,
         responses={204: _APPLIED_RESPONSE},
-        errors=(KeyExists, NoSuchKey, UnsupportedFeature),
+        errors=(KeyExists, NoSuchKey),
     )
     async def disable_minio_key(self, request: Request, key_id: str) -> HttpResponse:
         """Disable an imported key until it is imported again."""

@@ -15,8 +15,9 @@ from dynamo.features.access.rules.bucket_rules import POLICY
 from dynamo.features.access.rules.claim_review import ClaimQualifierLookup, PolicyClaimReviewer
 from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.access.rules.identity_policy import validate_policy
+from dynamo.features.access.rules.old_formats import CORRECTED_SUMMARY, list_changed_semantics
 from dynamo.features.access.rules.policy_conditions import PolicyError
-from dynamo.features.access.rules.policy_review import list_changed_semantics, list_warnings
+from dynamo.features.access.rules.policy_review import list_warnings
 from dynamo.features.access.rules.statements import Policy
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 
@@ -99,7 +100,7 @@ def _parse_with_claims(policy: KeyPolicy) -> list[Policy]:
     """Return the documents that have claim keys. Imported policies have none."""
     with suppress(PolicyError):
         if not policy.minio_user:
-            return [document for document in validate_policy(policy) if document.needs_release_0_7]
+            return [document for document in validate_policy(policy) if document.has_claims]
     return []
 
 
@@ -114,8 +115,7 @@ def _review_policy(
     with suppress(PolicyError):  # A later release may have stored it.
         policy = parse_policy(text, name) if is_bucket_policy else parse_identity_policy(text)
         if corrections := list_changed_semantics(policy, is_bucket_policy=is_bucket_policy):
-            summary = "matches other clients than before release 0.6.0"
-            yield report("policy_corrected", summary, corrections, _REVIEW_REMEDY)
+            yield report("policy_corrected", CORRECTED_SUMMARY, corrections, _REVIEW_REMEDY)
         # S3 cannot return warnings. Those of a key's policy are shown with that policy.
         warnings = list_warnings(policy) if is_bucket_policy else []
         if claims is not None:

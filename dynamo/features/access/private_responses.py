@@ -16,20 +16,13 @@ _NO_EMBEDDING = (
 )
 """For Basic authentication, which a browser repeats by itself, also for another site's page."""
 
-_FOR_PYTHON_CLIENT = (*_NO_SHARED_CACHE, (b"Cache-Control", b""))
-"""Up to release 0.11.0, the client stores the last of these headers with a copy or an update. No
-node stores an empty one, and caches ignore it (RFC 9110 §5.6.1.2)."""
-
 
 def mark_private(request: Request, client: Principal) -> None:
     """Mark the response to a request on the API port, unless it is anonymous or presigned."""
     signature = client.signature
     if client is NOBODY or (isinstance(signature, ClientSignature) and signature.is_link):
         return
-    fields = request.head.fields
-    if fields[b"authorization"][:5].lower() == b"basic":
+    if request.head.fields[b"authorization"][:5].lower() == b"basic":
         request.private_headers = _NO_EMBEDDING
-    elif fields.get(b"user-agent", b"").startswith(b"python-urllib3/"):
-        request.private_headers = _FOR_PYTHON_CLIENT
     else:
         request.private_headers = _NO_SHARED_CACHE

@@ -34,7 +34,7 @@ class AccessControl:
         coordinator = kernel.coordinator
         view = kernel.cluster.view
         self.requires_keys = config.access == "keys" or (
-            # Clients of an older cluster have no keys, and an upgrade must not lock them out.
+            # The clients of a store that predates keys have none, and must not be locked out.
             config.access is None
             and config.is_exposed
             and not kernel.storage.node_state.predates_access_keys

@@ -17,7 +17,6 @@ DELIVERY_TIMEOUT_S = 3.0
 
 
 async def deliver_token(view: ClusterView, clock: IReactorTime, token: str) -> None:
-    """Send the token that the cluster has just accepted to all members that are up."""
-    names = {view.name, *view.layout.names()} - {*view.protocol.members_before(TokenDelivery.since)}
-    recipients = filter(view.is_healthy, sorted(names))
+    """Send the token that the cluster has just accepted to all healthy members."""
+    recipients = filter(view.is_healthy, sorted({view.name, *view.layout.names()}))
     await query_members(view, clock, recipients, TokenDelivery(token), DELIVERY_TIMEOUT_S)

@@ -29,7 +29,6 @@ from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of, hosts_of, is_first
-from dynamo.kernel.wire.protocol import RELEASE_0_10
 from dynamo.ops.cluster.survey import SilentNode, estimate_reply_count, query_all_members
 from dynamo.rest.parameters import (
     NEXT_PAGE,
@@ -89,7 +88,7 @@ class _LogJson(msgspec.Struct):
 
     node: str
     since: Timestamp | None
-    """When the log begins. None if that is unknown, as for a node of an older release."""
+    """When the log begins. None if that is unknown."""
 
 
 class _GapJson(msgspec.Struct):
@@ -136,17 +135,16 @@ class AuditApi:
         query = _read_search(params, cursor[0], coordinator.wall_ms() / 1000)
         # Request one extra, because a member's first entry may repeat the previous page.
         member_limit = max(min(limit, ENTRIES_MAX // estimate_reply_count(coordinator.view)), 1) + 1
-        is_mixed = not coordinator.view.protocol.all_support(RELEASE_0_10)
         replies, silent_nodes = await query_all_members(
             coordinator.view,
             coordinator.clock,
-            AuditSearch(query.without_printed_forms() if is_mixed else query, member_limit),
+            AuditSearch(query, member_limit),
             REPLY_TIMEOUT_S,
         )
         silent_nodes = [member for member in silent_nodes if host_of(member.node) not in replies]
         member_entries = {name: reply.entries for name, reply in replies.items()}
         entries, next_cursor = merge_entries(member_entries, member_limit, cursor, limit)
-        entries = [_add_wording(entry) for entry in entries if query.matches(entry)]
+        entries = [_add_wording(entry) for entry in entries]
         if issuer := params.get("issuer"):
             url = self.find_issuer_url(issuer)
             entries = [entry for entry in entries if entry.has_issuer(issuer, url)]

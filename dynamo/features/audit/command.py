@@ -13,7 +13,7 @@ from dynamo.cli_support.option_types import QuantityType, warn_of_ambiguous_poin
 from dynamo.cli_support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli_support.session import Session, warn, with_cluster
 from dynamo.cli_support.terminal import print_table
-from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_TEMPFAIL, EXIT_USAGE, Failure
+from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeAnswer
 from dynamo.client.paging import paginate
 from dynamo.features.audit.filters import BadTime, normalize_path, read_period
@@ -101,13 +101,9 @@ def command(
 
     def fetch_page(position: dict[str, str]) -> NodeAnswer:
         params = {**query, **position, "limit": str(min(limit - len(entries), PAGE_SIZE))}
-        return client.request("GET", "/v1/audit", params, accept=(404,))
+        return client.request("GET", "/v1/audit", params)
 
     for response in paginate(fetch_page):
-        if response.status == 404:
-            raise Failure(
-                "This node runs an older release. Select another with --node.", EXIT_NOT_FOUND
-            )
         session.report_result(response, "")
         page = response.json()
         entries += page["entries"]
@@ -125,7 +121,7 @@ def command(
             click.echo(f"No matching entries.{advice}", err=True)
         for note in _list_notes(entries, page, period_start, now):
             click.echo(note, err=True)
-    _warn_of_gaps(page.get("gaps", ()), period_start, now)
+    _warn_of_gaps(page["gaps"], period_start, now)
     _report_silent_nodes(session, silent_nodes, query.get("since", ""))
 
 
@@ -154,7 +150,7 @@ def _report_silent_nodes(session: Session, silent_nodes: dict[str, str], since: 
 
 def _list_absent_since(cluster: Mapping[str, Any], since: str) -> list[str]:
     """Return the evicted nodes that went down before `since`. One with another secret is up."""
-    down_times = cluster.get("evicted_down_since", {}).items()
+    down_times = cluster["evicted_down_since"].items()
     return [name for name, time in down_times if time < since and name not in cluster["mismatched"]]
 
 
@@ -241,14 +237,11 @@ def _list_notes(
             f"The log of {nodes} was full, and lacks {kind} from before "
             f"{render_local_time(cutoff, now)}."
         )
-    yield from _describe_beginnings(page.get("logs"), period_start, now)
+    yield from _describe_beginnings(page["logs"], period_start, now)
 
 
-def _describe_beginnings(logs: list[Any] | None, period_start: str, now: float) -> Iterable[str]:
+def _describe_beginnings(logs: list[Any], period_start: str, now: float) -> Iterable[str]:
     """Yield when the logs begin that do not cover the whole period."""
-    if logs is None:
-        yield "It is unknown when the logs begin, because this node runs an older release."
-        return
     if unknown_nodes := [log["node"] for log in logs if log["since"] is None]:
         yield f"It is unknown when the log of {render_names(unknown_nodes)} begins."
     late_logs = [log for log in logs if (log["since"] or "") > period_start]

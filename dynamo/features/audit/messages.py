@@ -5,7 +5,6 @@ from __future__ import annotations
 from dynamo.features.audit.coverage import LogCoverage
 from dynamo.features.audit.rules import AuditEntry, AuditQuery, Kind
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import AUDITS_AND_TRACES
 
 
 class AuditReply(PeerReply, frozen=True, tag=120):
@@ -16,14 +15,13 @@ class AuditReply(PeerReply, frozen=True, tag=120):
     """The lowest retained sequence number, for each kind whose older entries were evicted."""
 
     coverage: LogCoverage | None = None
-    """None from a secondary process, and from releases before 0.10.0."""
+    """None from a secondary process."""
 
 
 class AuditSearch(PeerRequest[AuditReply], frozen=True, tag=120):
     """Ask a member for the newest entries that match a query."""
 
     lane = RELAYS
-    since = AUDITS_AND_TRACES
 
     query: AuditQuery
     limit: int

@@ -13,6 +13,7 @@ from dynamo.features.audit.filters import (
     list_printed_paths,
     matches_printed_client,
 )
+from dynamo.features.old_formats.subjects import is_subject_with_name
 from dynamo.text.setting_changes import SettingChange
 
 Kind = Literal["delete", "change", "refusal", "expiry", "request"]
@@ -117,14 +118,14 @@ class AuditEntry(msgspec.Struct, omit_defaults=True, kw_only=True):
         return self.kind
 
     def has_issuer(self, issuer: str, url: str | None) -> bool:
-        """Match an issuer's name or URL. Release 0.6.0 recorded only `url`."""
-        is_older = not self.issuer_name
-        return issuer in (self.issuer, self.issuer_name) or (is_older and self.issuer == url)
+        """Match an issuer's name or URL. `url` finds the entries that lack `issuer_name`."""
+        if not self.issuer_name and self.issuer == url:
+            return True
+        return issuer in (self.issuer, self.issuer_name)
 
     def has_subject(self, subject: str) -> bool:
-        """Release 0.6.0 recorded the users of the console as `NAME (SUBJECT)`."""
-        is_older = bool(self.issuer) and not self.issuer_name
-        if is_older and self.subject.endswith(f" ({subject})"):
+        """Match a subject, alone or as `NAME (SUBJECT)`."""
+        if self.issuer and not self.issuer_name and is_subject_with_name(self.subject, subject):
             return True
         return subject in (self.subject, f"{self.display_name} ({self.subject})")
 
@@ -150,12 +151,6 @@ class AuditQuery(msgspec.Struct, frozen=True):
         if entry.kind not in self.kinds or not self.least <= entry.number <= self.most:
             return False
         return self._matches_client(entry) and self._matches_file(entry)
-
-    def without_printed_forms(self) -> AuditQuery:
-        """Return a query that finds at least as much on releases before 0.10.0."""
-        key = "" if is_printed_client(self.key) else self.key
-        file = self.file if self._literal_path == self.file else self._bucket
-        return msgspec.structs.replace(self, key=key, file=file)
 
     def prefilters(self) -> list[list[bytes]]:
         """Return substrings for prefiltering: a matching line contains one from each list."""

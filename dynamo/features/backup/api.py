@@ -179,7 +179,7 @@ class BackupApi:
     async def restore_entries(self, request: Request) -> HttpResponse:
         """Restore access keys, permissions, revocations and remotes."""
         params = await read_params(request, protocol.EntriesToRestore)
-        self.catalog.require_restore_support()
+        self.catalog.coordinator.replicas.require_joined()
         return encode_response(await self.catalog.restore_entries(params))
 
     @app.route("/v1/backup/buckets", methods=["POST"])
@@ -189,7 +189,7 @@ class BackupApi:
     async def begin_bucket(self, request: Request) -> HttpResponse:
         """Create a bucket from a backup."""
         params = await read_params(request, protocol.BucketToRestore)
-        self.catalog.require_restore_support()
+        self.catalog.coordinator.replicas.require_joined()
         with BucketEditor(self.catalog.coordinator, request, params.saved.name).report_recovery():
             return encode_response(await self.catalog.begin_bucket(params))
 
@@ -236,7 +236,7 @@ class BackupApi:
         return BucketExporter(self.catalog.coordinator, await self.catalog.find_bucket(params))
 
     async def _open_target(self, params: protocol.OfBucket) -> RecordImporter:
-        self.catalog.require_restore_support()
+        self.catalog.coordinator.replicas.require_joined()
         return RecordImporter(self.catalog.coordinator, await self.catalog.find_bucket(params))
 
 

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import fields, replace
 
 from dynamo.errors import BadRequest, BucketExists, NoSuchBucket, OperationRefused
-from dynamo.features.access.rules.entries import key_entry_name, parse_grant_entry_name
+from dynamo.features.access.rules.entries import key_id_of, parse_grant_entry_name
 from dynamo.features.backup.permissions.stored import RESTORED
 from dynamo.features.backup.permissions.table import PermissionChangeApplier, read_permissions
 from dynamo.features.backup.rules.manifest import (
@@ -63,7 +63,6 @@ from dynamo.kernel.model.formats.settings import BOOKKEEPING, SNAPSHOT
 from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.model.table_merge import list_established_lineages
 from dynamo.kernel.redundancy.service import RedundancyService
-from dynamo.kernel.wire.protocol import BACKUP_RESTORES, RESTORED_SNAPSHOTS
 
 LOCAL_ENTRIES = (ADMIN, FIRST_KEY_ENTRY, SEALING, SECRET_CHANGE)
 """Name prefixes of cluster-specific entries in the bucket table, which are not backed up."""
@@ -148,13 +147,6 @@ class CatalogService:
             raise NoSuchBucket(request.bucket)
         return bucket
 
-    def require_restore_support(self) -> None:
-        """Raise unless this node has joined and all members run release 0.4 or later."""
-        self.coordinator.replicas.require_joined()
-        self.coordinator.buckets.require_protocol_version(
-            BACKUP_RESTORES, "A restore needs release 0.4"
-        )
-
     async def restore_entries(self, request: EntriesToRestore) -> list[Outcome]:
         """Add cluster encryption keys and missing entries, and apply permission changes."""
         for key in request.sealing_keys:
@@ -184,15 +176,10 @@ class CatalogService:
             raise BadRequest(
                 "bad_body", f"The entry {name[:60]!r} cannot be restored from a backup."
             )
-        if name.startswith(IDENTITY_PREFIXES):
-            return "differs"  # An older `dynamo` sends this without checking the rule's access key.
+        if key_id_of(name) or parse_grant_entry_name(name) or name.startswith(IDENTITY_PREFIXES):
+            return "differs"  # These need the checks of an `EntryChange`.
         target = _decode_webhook_or_remote(name, content)
-        if (right := parse_grant_entry_name(name)) is not None:
-            if not (await buckets.read_latest(key_entry_name(right.key_id))).exists:
-                return "differs"  # A future key with this id must not inherit the permission.
-            if bucket is not None:
-                name = replace(right, bucket_id=bucket.bucket_id).entry_name
-        elif target is not None and bucket is not None:
+        if target is not None and bucket is not None:
             content = msgspec.msgpack.encode(replace(target, bucket_id=bucket.bucket_id))
         existing = await buckets.read_latest(name)
         if existing.exists and existing.properties.entry == content:
@@ -266,10 +253,8 @@ class CatalogService:
             new_mirrors = [replace(rule, site="", decision=None, decided_ms=0) for rule in mirrors]
             documents |= replace_mirrors(BucketProperties(), new_mirrors, now_ms)
 
-        can_record = self.coordinator.view.protocol.all_support(RESTORED_SNAPSHOTS)
-
         def edit(properties: BucketProperties) -> Mapping[str, str]:
-            is_newer = can_record and request.snapshot_ms > _read_restored_ms(properties)
+            is_newer = request.snapshot_ms > _read_restored_ms(properties)
             changes = {SNAPSHOT: str(request.snapshot_ms)} if is_newer else {}
             if not properties.document(RESTORING):
                 return changes

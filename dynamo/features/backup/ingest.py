@@ -58,7 +58,6 @@ from dynamo.kernel.model.formats.versions import NULL, has_versions
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.record import EMPTY, Context, Record, Version, join_contexts
 from dynamo.kernel.wire.peer_messages import Read, ReadReply
-from dynamo.kernel.wire.protocol import LARGE_CHUNKS
 from dynamo.runtime.byte_source import LARGE_READ, ByteSource
 from dynamo.runtime.outcomes import gather_in_batches, gather_outcomes
 
@@ -289,9 +288,7 @@ class RecordImporter:
         """Start or resume the multipart upload for a large file's segments."""
         parts = self._parts_of(request.key)
         upload_id, numbers = await parts.resume(request.content_name, checks_quota=False)
-        return SegmentUpload(
-            upload_id, numbers, self.coordinator.view.protocol.all_support(LARGE_CHUNKS)
-        )
+        return SegmentUpload(upload_id, numbers)
 
     async def store_segment(self, request: SegmentToStore, body: ByteSource) -> None:
         key = part_key(request.key, request.upload_id, request.number)

@@ -15,7 +15,7 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.config.schema import BootstrapConfig
-from dynamo.errors import BadRequest, BucketExists, DynamoError, UnsupportedFeature
+from dynamo.errors import BadRequest, BucketExists, DynamoError
 from dynamo.features.access.keys import AccessKeyManager, KeyExists, NoSuchKey
 from dynamo.features.access.rules.entries import ALL_BUCKETS, Right, key_entry_name
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -65,10 +65,6 @@ class Bootstrapper:
             if self.config.key_id:
                 await self._grant_ownership(self.config.key_id)
                 await self._record_bootstrap_key(self.config.key_id)
-        except UnsupportedFeature:
-            # Report ready, or a rolling upgrade would stall here. The key already owns its buckets.
-            self._is_done = True
-            return 10 * RETRY_S
         except DynamoError as error:
             if isinstance(error, BadRequest) and self._last_error != str(error):
                 log.warn("This node cannot become ready. {why}", why=str(error))
@@ -93,7 +89,7 @@ class Bootstrapper:
                 )
 
     async def _grant_ownership(self, key_id: str) -> None:
-        """Make the key own all buckets. Raise `UnsupportedFeature` during a rolling upgrade."""
+        """Make the key own all buckets."""
         right = Right(ALL_BUCKETS, key_id, "owner")
         # A key with a different secret may belong to another user who chose the same ID.
         if self._has_configured_key() and await self._has_never_existed(right.entry_name):

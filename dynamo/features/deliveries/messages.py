@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import DELIVERIES
 
 
 class DeliveriesReply(PeerReply, frozen=True, tag=90):
@@ -18,7 +17,6 @@ class DeliveriesRead(PeerRequest[DeliveriesReply], frozen=True, tag=90):
     """Ask a member for the state of its deliveries."""
 
     lane = RELAYS
-    since = DELIVERIES
 
     is_troubled: bool
     """True to return only failing or lagging deliveries."""

@@ -37,7 +37,6 @@ from dynamo.features.feed.rules.changes import PAGE_MAX
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.replica.fan_out import query_members
-from dynamo.kernel.wire.protocol import DELIVERIES
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.runtime.repeater import Repeater
 
@@ -264,7 +263,6 @@ class DeliveryService:
         live_members = {
             name for name in members if view.is_healthy(name) or view.is_suspected(name)
         }
-        live_members -= set(view.protocol.members_before(DELIVERIES))
         blockers = {**self._blockers(), view.name: self._unserved_targets()}
         members_to_poll: set[str] = set()
         self._assignees = {}

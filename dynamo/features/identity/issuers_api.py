@@ -179,7 +179,6 @@ class IssuersApi:
         params = await read_json(request, _NewIssuer, BODY_BYTES_MAX)
         name = _check_name(issuer)
         _check_issuer(params)
-        self.registry.require_support()
         settings = await self._build_issuer(params)
         discovery, keys = await self.client.fetch_metadata(settings)
         if not keys:
@@ -220,12 +219,11 @@ class IssuersApi:
         responses={200: _LoggedOut},
         errors=(
             NoSuchIssuer,
-            UnsupportedFeature,
             OperationRefused("too_many_logouts", "Too many people were logged out within a day."),
         ),
     )
     async def log_out_person(self, request: Request, issuer: str) -> HttpResponse:
-        """End one person's sessions on all nodes, and list the access keys that they made."""
+        """End one person's sessions, and list the access keys that they made."""
         subject = (await read_json(request, _Logout)).subject
         request.audit_note = AuditNote(target=f"{subject} at {issuer}", is_change=True)
         settings = await self.registry.fetch_issuer(_check_name(issuer))
@@ -247,7 +245,6 @@ class IssuersApi:
         errors=(
             NoSuchIssuer,
             NoSuchKey,
-            UnsupportedFeature,
             OperationRefused(
                 "too_many_rules", "The cluster has the maximum number of trust rules."
             ),
@@ -258,7 +255,6 @@ class IssuersApi:
         access_of(request).require_permanent_key("add a trust rule")
         params = await read_json(request, _NewTrustRule)
         _check_rule(params)
-        self.registry.require_support()
         issuer = await self.registry.fetch_issuer(_check_name(params.issuer))
         if params.admin and not issuer.client_id:
             raise bad_parameter(

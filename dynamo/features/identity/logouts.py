@@ -19,7 +19,6 @@ from dynamo.features.identity.rules.sts_requests import DURATION_S_MAX
 from dynamo.features.identity.rules.trust import LOGOUT_PREFIX, LOGOUTS_MAX, Issuer
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.kernel.wire.protocol import LOGOUTS
 
 
 class LogoutRegistry:
@@ -47,11 +46,7 @@ class LogoutRegistry:
         return [self._entries[name] for name in names if name in self._entries]
 
     async def add(self, issuer: Issuer, subject: str, now: float) -> None:
-        """End a person's sessions.
-
-        Raises `UnsupportedFeature`, `OperationRefused` and `QuorumNotMet`.
-        """
-        self._buckets.require_protocol_version(LOGOUTS, "Logging out a person needs release 0.7")
+        """End a person's sessions. Raises `OperationRefused` and `QuorumNotMet`."""
         for name in _entry_names(issuer, subject):
             await self._store(name, int(now * 1000))
 

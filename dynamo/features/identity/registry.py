@@ -23,7 +23,6 @@ from dynamo.features.identity.rules.trust import (
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX, ISSUER_PREFIX, TRUST_PREFIX
-from dynamo.kernel.wire.protocol import ISSUER_OPTIONS, ISSUERS
 from dynamo.text.keys import is_key_id
 
 ISSUERS_MAX = 100
@@ -96,9 +95,6 @@ class IssuerRegistry:
         names = (TRUST_PREFIX + rule_id, ISSUER_PREFIX + self._rules[rule_id].issuer)
         return tuple(map(self._buckets.table.get, names))
 
-    def require_support(self) -> None:
-        self._buckets.require_protocol_version(ISSUERS, "Issuers need release 0.6")
-
     async def store_issuer(self, name: str, issuer: Issuer, *, keeps_checks: bool = True) -> Issuer:
         """Add an issuer, or replace its settings and keep its rules. Raises `OperationRefused`.
 
@@ -115,9 +111,6 @@ class IssuerRegistry:
                 )
             return _encode_entry(issuer.inherit_from(old_issuer, keeps_checks=keeps_checks))
 
-        if issuer.needs_release_0_7:
-            message = "An internal URL or a limit for sessions needs release 0.7"
-            self._buckets.require_protocol_version(ISSUER_OPTIONS, message)
         if name not in self.issuers and len(self.issuers) >= ISSUERS_MAX:
             raise OperationRefused(
                 "too_many_issuers", f"There are {ISSUERS_MAX} issuers. Remove one first."

@@ -11,12 +11,10 @@ from msgspec.structs import asdict, replace
 from dynamo.errors import AccessDenied, BadRequest
 from dynamo.features.access.credentials import Credentials, SessionEnded
 from dynamo.features.access.keys import ID_CHARS
-from dynamo.features.access.new_policy import require_policy_grammar
 from dynamo.features.access.policy_problems import list_stored_policies
 from dynamo.features.access.rules.entries import key_entry_name
 from dynamo.features.access.rules.operation import StsSession, VerifiedSession
 from dynamo.features.access.rules.people import Person, may_name_claims
-from dynamo.features.access.rules.session_limits import parse_session_policy
 from dynamo.features.identity.registry import IssuerRegistry
 from dynamo.features.identity.rules.login_facts import LoginFacts
 from dynamo.features.identity.rules.session_token import (
@@ -29,7 +27,6 @@ from dynamo.features.identity.rules.session_token import (
 from dynamo.features.identity.rules.sts_requests import DURATION_S, DURATION_S_MAX, check_policy
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import ADMIN, ISSUER_PREFIX
-from dynamo.kernel.wire.protocol import PACKED_CLAIMS, TEMPORARY_CREDENTIALS
 from dynamo.text.keys import SESSION_ID_PREFIX
 from dynamo.text.timestamps import timestamp
 
@@ -75,12 +72,6 @@ class SessionManager:
         self._keys = credentials.keys
         self._entries = credentials.keys.buckets.table
 
-    def require_support(self) -> None:
-        """Raise `UnsupportedFeature` while a member would reject temporary credentials."""
-        self._keys.buckets.require_protocol_version(
-            TEMPORARY_CREDENTIALS, "Temporary credentials need release 0.6"
-        )
-
     async def issue(
         self,
         login: VerifiedLogin,
@@ -90,12 +81,10 @@ class SessionManager:
     ) -> TemporaryCredentials:
         """Start a session.
 
-        Raises `AccessDenied`, `BadRequest`, `PolicyError` and `UnsupportedFeature`.
+        Raises `AccessDenied`, `BadRequest` and `PolicyError`.
         """
-        self.require_support()
         if policy:
             check_policy(policy)
-            require_policy_grammar(parse_session_policy(policy), self._keys.buckets)
         sealing_key = await self._keys.sealing.ensure_key()
         now = self._credentials.wall_clock()
         current_secret = self._list_parent_secrets(login.key_id, now)[0]
@@ -120,11 +109,8 @@ class SessionManager:
         secret = derive_secret(sealing_key, session.id, parent_secret)
         generations = {entry.name: entry.generation for entry in entries}
         content = TokenContent(session, secret, generations)
-        may_pack = self._keys.buckets.view.protocol.all_support(PACKED_CLAIMS)
         needs_claims = bool(policy and login.facts) and self._may_use_claims(policy)
-        token = seal_token(
-            sealing_key, content, login.facts, may_pack=may_pack, needs_claims=needs_claims
-        )
+        token = seal_token(sealing_key, content, login.facts, needs_claims=needs_claims)
         if len(token) > TOKEN_CHARS_MAX:
             raise BadRequest(
                 "session_too_large",

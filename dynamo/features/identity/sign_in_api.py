@@ -185,7 +185,6 @@ class SignInApi:
             raise NoSuchIssuer(name)
         if self.gate is None:
             raise UnsupportedFeature("This node has `access: open`, so nobody needs to log in.")
-        self.sessions.require_support()
         if not (self.gate.credentials.trusts_network or request.is_tls_or_loopback()):
             raise AccessDenied("not_private", "Single sign-on needs TLS. Use https.")
         return issuer

@@ -121,7 +121,6 @@ class SecurityTokenService:
             raise BadRequest("unknown_action", detail)
         request.operation = action
         request.audit_note = AuditNote(action)
-        self.sessions.require_support()
         gate = self.gate
         if gate is None:
             if action == "GetCallerIdentity":

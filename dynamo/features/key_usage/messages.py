@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dynamo.features.key_usage.rules import KeyUseRecord
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import KEY_USE_RECORDS
 
 
 class KeyUseReply(PeerReply, frozen=True, tag=207):
@@ -20,7 +19,6 @@ class KeyUseRead(PeerRequest[KeyUseReply], frozen=True, tag=207):
     """Ask a member when it last authenticated each access key."""
 
     lane = RELAYS
-    since = KEY_USE_RECORDS
 
 
 MESSAGES = (KeyUseRead, KeyUseReply)

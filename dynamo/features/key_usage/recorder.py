@@ -4,7 +4,7 @@ Requests change only memory, so a record may lack uses. Each such *gap* restarts
 (`KeyUseRecord.since_ms`), and keeps its hours. There is a gap when:
 
 - the process before this one did not store the record as it stopped. It was killed, could not
-  write, required no keys, or was an older release;
+  write, or kept no record;
 - the store is new, copied, rebuilt or rolled back;
 - the member was down for over an hour, which could hide a rollback that no peer has seen;
 - a member leaves, and takes its record along;
@@ -50,7 +50,7 @@ class StoredKeyUses(msgspec.Struct, frozen=True, array_like=True):
     saved_ms: int = 0
 
     final_state: tuple[int, int] | None = None
-    """The incarnation and the actor epoch, if the process was stopping. Every release raises the
+    """The incarnation and the actor epoch, if the process was stopping. Every process raises the
     former when it starts, and changes the latter in a copied or rebuilt store."""
 
 

@@ -14,7 +14,13 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
-from dynamo.errors import BucketExists, MigrationRunEnded, NoSuchBucket, OperationRefused
+from dynamo.errors import (
+    BucketExists,
+    MigrationRunEnded,
+    NoSuchBucket,
+    OperationRefused,
+    UnsupportedFeature,
+)
 from dynamo.features.feed.reader import FeedReader
 from dynamo.features.migration.rules.protocol import (
     BegunRun,
@@ -38,12 +44,13 @@ from dynamo.features.webhooks.rules.notification import WebhookStart
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.extension_points import require_extension
 from dynamo.kernel.coordinator.migration_guard import require_writer
+from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.bucket_limits import check_configuration_size
 from dynamo.kernel.model.formats.migration import MIGRATED_PREFIX, MIGRATION_RUN, MIGRATION_STATE
 from dynamo.kernel.model.merged_settings import Settings, Value, write_settings
 from dynamo.kernel.model.names import check_bucket
-from dynamo.kernel.wire.protocol import MIGRATIONS
+from dynamo.kernel.wire.protocol import OLDEST
 from dynamo.text.bucket_kinds import S3_PROPERTIES
 
 if TYPE_CHECKING:
@@ -65,9 +72,14 @@ class BucketMigrations:
     def require_support(self) -> None:
         """Raise unless this node has joined, and every member enforces who may write."""
         self.coordinator.replicas.require_joined()
-        self.coordinator.buckets.require_protocol_version(
-            MIGRATIONS, "A migration needs release 0.13"
-        )
+        protocol = self.coordinator.view.protocol
+        # A member that this node refuses may still serve clients, with the help of other members.
+        if not protocol.all_support(OLDEST):
+            hosts = ", ".join(hosts_of(protocol.members_before(OLDEST)))
+            raise UnsupportedFeature(
+                "A migration needs all nodes to refuse clients' writes to a migrating bucket. "
+                f"Upgrade and start {hosts}."
+            )
 
     async def list_buckets(self) -> list[TargetBucket]:
         """Return all buckets, and the names of deleted ones whose migration was finished."""

@@ -14,7 +14,6 @@ from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import REMOTE_PREFIX
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.wire.protocol import MIRRORS, REMOTE_SESSION_TOKENS
 from dynamo.text.keys import StoreKey
 
 _TOKEN_SEPARATOR = "\0"
@@ -50,9 +49,6 @@ class RemoteRegistry:
         if not secret:
             return remote
         if session_token:
-            self.buckets.require_protocol_version(
-                REMOTE_SESSION_TOKENS, "Temporary keys need release 0.4"
-            )
             secret += _TOKEN_SEPARATOR + session_token
         sealed_secret = await self.sealing.seal(remote.url, secret)
         return msgspec.structs.replace(remote, secret=sealed_secret)
@@ -68,7 +64,6 @@ class RemoteRegistry:
 
     async def store(self, name: str, remote: Remote) -> None:
         """Add a remote, or replace the one with this name. Raises `QuorumNotMet`."""
-        self.buckets.require_protocol_version(MIRRORS, "Mirrors need release 0.3")
         properties = BucketProperties(entry=msgspec.msgpack.encode(remote))
         await self.buckets.create_or_update(REMOTE_PREFIX + name, properties, change=True)
 

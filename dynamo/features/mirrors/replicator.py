@@ -84,6 +84,12 @@ async def _probe_target(target: RemoteBucketClient, source: Bucket) -> TargetCap
     now_ms = read_time_ms(response, b"date") or local_ms
     try:
         greeting = _greeting_decoder.decode(response.body)
+    except msgspec.ValidationError as error:
+        raise DeliveryFailed(
+            f"The target's handshake is not supported ({error}), so nothing is sent to it. If it "
+            "is a dynamo cluster, upgrade it.",
+            is_down=True,
+        ) from None
     except (msgspec.MsgspecError, ValueError):
         read_xml(response)
         has_versions = await ensure_versioning(target, source)
@@ -105,7 +111,7 @@ async def _probe_target(target: RemoteBucketClient, source: Bucket) -> TargetCap
         default_key(source) is not None
     )
     is_native = can_merge and (greeting.has_mirrors or not has_extra_features)
-    now_ms = greeting.now_ms if is_native and greeting.now_ms else now_ms
+    now_ms = greeting.now_ms if is_native else now_ms
     return TargetCapabilities(
         site=greeting.site[:32],
         now_ms=now_ms,
@@ -200,7 +206,7 @@ class Replicator:
         capabilities = await self.find_capabilities()
         now_ms = self.coordinator.wall_ms()
         has_tombstones = self.bucket.properties.conflicts == "latest"
-        # In a mixed-release cluster, target copies do not identify their source bucket.
+        # Before `foreign_after_ms` is set, target copies do not identify their source bucket.
         has_full_history = has_tombstones and findings.foreign_after_ms is not None
         return OverwriteGuard(
             spots=findings.spots,
@@ -298,7 +304,6 @@ class Replicator:
             self.coordinator,
             self.bucket,
             state_store=self.state_store if sends else None,
-            # Release 0.3 does not recognize labels that include a sender.
             sender=site[:SENDER_CHARS] if guard.foreign_after_ms is not None else "",
             reported_after_ms=guard.caught_up_ms if has_caught_up else None,
         )

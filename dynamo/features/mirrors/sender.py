@@ -41,7 +41,6 @@ from dynamo.features.mirrors.s3_client.labels import read_label
 from dynamo.features.mirrors.source_bucket import FileToSync, SyncTask
 from dynamo.features.mirrors.sync_to_s3 import FILES_AT_ONCE
 from dynamo.features.versioning.rules.file_versions import versioning_of
-from dynamo.kernel.wire.protocol import MIRROR_OFFERS
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.outcomes import gather_in_batches
@@ -95,7 +94,7 @@ class MirrorSender:
     """True during the audit round that follows a long lag."""
 
     _is_past_unknown: bool = False
-    """True if the mirror is old, but had no record of being on time, as before release 0.13."""
+    """True if the mirror is old, but had no record of being on time."""
 
     @property
     def address(self) -> str:
@@ -223,8 +222,7 @@ class MirrorSender:
         """Record the replication protocol in use and its start time. Return True if it changed."""
         findings = self._findings
         makes_offers = capabilities.greeting is not None
-        is_known = findings.foreign_after_ms is not None and findings.makes_offers == makes_offers
-        if is_known or not self.replicator.coordinator.view.protocol.all_support(MIRROR_OFFERS):
+        if findings.foreign_after_ms is not None and findings.makes_offers == makes_offers:
             return False
         findings.foreign_after_ms = capabilities.now_ms
         findings.makes_offers = makes_offers

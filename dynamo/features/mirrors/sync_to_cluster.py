@@ -180,10 +180,8 @@ class ClusterSyncBatch:
         if is_delete_marker(version):
             # A delete marker with version id `null` would overwrite data.
             return deletes == "all" or (deletes == "markers" and original.id != NULL)
-        if version.deleted and not self._is_dry_run:
-            is_free = self.guard.unchecked_after_ms(original.key, original.summary) is not None
-            if deletes == "none" or not (self.greeting.now_ms or is_free or not version.stamp):
-                return False
+        if version.deleted and not self._is_dry_run and deletes == "none":
+            return False
         if self.task in ("compare", "repair") or not version.notes:
             return True
         # Send a recent file back if the site it came from lacks it. An old file may have been
@@ -273,7 +271,7 @@ class ClusterSyncBatch:
         if not reason:
             return None
         may_come_back = reply.has_other_notes and self.greeting.has_mirrors
-        if self.task == "compare" or may_come_back or not self.greeting.now_ms:
+        if self.task == "compare" or may_come_back:
             self._record_mismatch(original.key, Mismatch("different", reason=reason))
             return None
         return _PendingResend(FileToSync(original.key), original, reply.stamp, is_forced=True)

@@ -19,7 +19,6 @@ from dynamo.features.mirrors.replicator import Replicator
 from dynamo.features.mirrors.rules.last_copies import OverwriteGuard
 from dynamo.features.mirrors.source_bucket import SourceBucketReader, SyncTask
 from dynamo.kernel.model.names import check_prefix
-from dynamo.kernel.wire.protocol import COPIES_BEFORE_REPAIR
 
 Depth = Literal["listing", "headers", "content"]
 """Verification depth. Each level includes the previous ones."""
@@ -58,8 +57,7 @@ async def verify_page(
     guard = await replicator.make_overwrite_guard(await replicator.state_store.load_findings())
     guard = attrs.evolve(guard, is_repair=repairs)
     copied: dict[str, Mismatch] = {}
-    # An older node would reject the cursor.
-    if is_copying and replicator.coordinator.view.protocol.all_support(COPIES_BEFORE_REPAIR):
+    if is_copying:
         copied = await _copy_files(replicator, page, guard)
         if any(mismatch.is_damaged for mismatch in copied.values()):
             damage_mark = _DAMAGED

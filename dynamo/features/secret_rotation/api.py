@@ -46,7 +46,7 @@ class _SecretStateJson(msgspec.Struct):
     certificates from an earlier CA to clients."""
 
     is_withheld: bool = False
-    """True if the new secret is withheld from the nodes in `without`. Release 0.4 cannot do so."""
+    """True if the new secret is withheld from the nodes in `without`."""
 
     evicted: list[str] = []
     """Further nodes that are evicted and down. They may have missed the rotation."""
@@ -59,7 +59,7 @@ class _SecretStateJson(msgspec.Struct):
     `without` are locked out only if this is true."""
 
     older: list[str] = []
-    """The nodes that run a release before 0.9.0, and so cannot require that proof."""
+    """Always empty, because every node can require that proof."""
 
 
 class _ClusterAuthorityJson(msgspec.Struct):
@@ -143,6 +143,5 @@ class SecretApi:
             [host for host in self.changes.list_evicted_hosts() if host not in excluded_hosts],
             self.has_own_ca,
             change.requires_proof,
-            self.changes.list_older_hosts(change),
         )
         return json_response(state)

@@ -68,11 +68,10 @@ def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool
         session.timing.sleep(POLL_S)
         response = client.request("GET", "/v1/secret")
     session.report_result(response, explain_completion(state))
-    if state["without"] and not state.get("is_withheld"):
+    if state["without"] and not state["is_withheld"]:
         raise Failure(
             f"{escape_control_chars(render_names(state['without']))} may have the new secret, "
-            "because a node with release 0.4 handled the rotation. Upgrade the other nodes, "
-            "and run the command again."
+            "because this rotation stored it in the cluster. Run the command again."
         )
 
 
@@ -100,7 +99,7 @@ def explain_completion(state: Json) -> str:
             f"{escape_control_chars(render_names(state['configured']))}. No restart is "
             "needed, but a node with an empty data directory cannot join with the old secret."
         )
-    if absent_nodes := [*state["without"], *state.get("evicted", ())]:
+    if absent_nodes := [*state["without"], *state["evicted"]]:
         lines.append(_explain_exclusion(state, escape_control_chars(render_names(absent_nodes))))
     if state["next_ca"]:
         lines.append(
@@ -117,15 +116,14 @@ def _explain_exclusion(state: Json, names: str) -> str:
         f"Before {names} can rejoin, "
         "replace the old secret there, in secrets/cluster or in the configuration."
     )
-    if not state.get("has_own_ca"):
+    if not state["has_own_ca"]:
         return advice
-    if state.get("requires_proof"):
-        return f"{advice} A certificate alone admits no node, and all need release 0.9.0 or later."
-    older_nodes = escape_control_chars(render_names(state.get("older") or ["the other nodes"]))
+    if state["requires_proof"]:
+        return f"{advice} A certificate alone admits no node."
     return (
         f"This does NOT lock out {names}, because your certificates admit the nodes. For that, "
-        f"replace the CA in cluster.tls.ca. Or repeat the exclusion once release 0.9.0 or later "
-        f"runs on {older_nodes}. A node that should return needs the new secret."
+        "replace the CA in cluster.tls.ca, or repeat the exclusion. A node that should return "
+        "needs the new secret."
     )
 
 

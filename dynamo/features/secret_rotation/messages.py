@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import SECRET_DELIVERY, SECRET_ROTATION
 
 
 class SecretsReply(PeerReply, frozen=True, tag=130):
@@ -21,14 +20,12 @@ class SecretsRead(PeerRequest[SecretsReply], frozen=True, tag=130):
     """Query which cluster secrets a member has persisted and applied."""
 
     lane = RELAYS
-    since = SECRET_ROTATION
 
 
 class SecretDelivery(PeerRequest[SecretsReply], frozen=True, tag=205):
     """Give a member the new secret of a rotation that excludes hosts."""
 
     lane = RELAYS
-    since = SECRET_DELIVERY
 
     sealed: bytes
     """The secret, encrypted under a sealing key."""

@@ -35,7 +35,6 @@ from dynamo.kernel.hosts import host_of, hosts_of, is_first, member_name
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import SECRET_CHANGE
 from dynamo.kernel.replica.fan_out import query_members
-from dynamo.kernel.wire.protocol import SECRET_DELIVERY, SECRET_PROOFS, SECRET_ROTATION
 from dynamo.kernel.wire.secret_proof import PROOF_PREFIX
 from dynamo.log import make_logger
 from dynamo.ops.cluster.roster import describe_obstacle, list_absent_evicted, list_all_members
@@ -141,18 +140,12 @@ class SecretRotator:
     def _add_exclusion(
         self, change: SecretChange, excluded_hosts: Collection[str], hosts: Collection[str]
     ) -> SecretChange:
-        """Exclude some of `hosts`. Require proofs if they are needed, and all others give them."""
+        """Exclude some of `hosts`. Require proofs if their certificates would still admit them."""
         change = change.exclude(excluded_hosts, hosts)
         has_own_ca = self._kernel.settings.cluster.tls.cert is not None
-        if has_own_ca and change.needs_another_secret and not self.list_older_hosts(change):
+        if has_own_ca and change.needs_another_secret:
             return replace(change, requires_proof=True)
         return change
-
-    def list_older_hosts(self, change: SecretChange) -> list[str]:
-        """Return the hosts that take part in a rotation, and are not known to support proofs."""
-        members = self._members(self.excluded_hosts(change))
-        version_of = self._view.protocol.version_of
-        return hosts_of(name for name in members if version_of(name) < SECRET_PROOFS)
 
     async def _exclude_hosts(
         self, current_change: SecretChange, excluded_hosts: Collection[str]
@@ -161,7 +154,6 @@ class SecretRotator:
         for host in excluded_hosts:
             if host not in current_change.without:
                 self._require_down(host)
-        self._require_release((*self.excluded_hosts(current_change), *excluded_hosts))
 
         def edit(content: bytes) -> bytes:
             change = _change_decoder.decode(content)
@@ -214,25 +206,10 @@ class SecretRotator:
         if self._view.is_healthy(host):
             raise _rotation_refused(f"{host} is up. Only a node that is down can be excluded.")
 
-    def _require_release(self, excluded_hosts: Collection[str]) -> None:
-        version, release = (SECRET_DELIVERY, "0.5") if excluded_hosts else (SECRET_ROTATION, "0.4")
-        if outdated_hosts := sorted(
-            {*hosts_of(self._view.protocol.members_before(version))} - {*excluded_hosts}
-        ):
-            hint = (
-                " Earlier releases cannot keep a secret from an excluded node."
-                if excluded_hosts
-                else ""
-            )
-            raise _rotation_refused(
-                f"First upgrade {format_names(outdated_hosts)} to release {release} or later.{hint}"
-            )
-
     async def _require_members_ready(
         self, previous: SecretChange | None, excluded_hosts: Collection[str]
     ) -> None:
         """Raise `OperationRefused` unless all members can take part, and use the same secret."""
-        self._require_release(excluded_hosts)
         replies = await self.query_members(excluded_hosts)
         for name, reply in replies.items():
             if reply is None and (obstacle := describe_obstacle(self._view, name)):
@@ -342,7 +319,7 @@ class SecretRotator:
 
     def _find_new_secret(self, change: SecretChange) -> str:
         """Return the new secret of a rotation, or "" if this member does not have it."""
-        # Release 0.4 stores the secret in the entry even if hosts are excluded.
+        # A stored entry may have both the secret and excluded hosts.
         if change.sealed_new and host_of(self._view.name) not in change.without:
             return self.unseal(change.sealed_new)
         candidates = (self.delivered_secret, *self.local_secrets.current.secrets)

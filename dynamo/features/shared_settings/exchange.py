@@ -90,7 +90,7 @@ class SettingsExchange:
         }
 
     def report_of(self, peer: PeerState) -> SettingsReport | None:
-        """Return a host's last report, or None. An older release's is empty."""
+        """Return a host's last report, or None."""
         fetched = self._reports.get(peer.member.name)
         return fetched.report if fetched is not None and peer.health.has_handshake else None
 
@@ -139,13 +139,9 @@ class SettingsExchange:
     async def _fetch_from(self, peers: list[PeerState]) -> None:
         view = self.view
         processes = {peer.member.name: self._process_of(peer) for peer in peers}
-        older_members = [
-            name for name in processes if view.protocol.version_of(name) < SettingsRead.since
-        ]
-        newer_members = [name for name in processes if name not in older_members]
         request = SettingsRead(view.name, view.identity.boot)
-        reports, _ = await query_members(view, self.clock, newer_members, request, TIMEOUT_S)
-        for name, report in (reports | dict.fromkeys(older_members, SettingsReport())).items():
+        reports, _ = await query_members(view, self.clock, list(processes), request, TIMEOUT_S)
+        for name, report in reports.items():
             self._reports[name] = _FetchedReport(report, processes[name], self.clock.seconds())
         for watcher in self.watchers:
             watcher()

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import SETTINGS_REPORTS
 
 
 class SettingsReport(PeerReply, frozen=True, tag=180):
@@ -22,7 +21,6 @@ class SettingsRead(PeerRequest[SettingsReport], frozen=True, tag=180):
     """Ask a member for its shared settings."""
 
     lane = RELAYS
-    since = SETTINGS_REPORTS
 
     sender: str
     boot: str

@@ -15,16 +15,13 @@ from typing import Literal
 
 from twisted.internet.task import deferLater
 
-from dynamo.config import Address
 from dynamo.config.inherited_access import AccessMarkerFiles
 from dynamo.config.restart_request import request_restart
-from dynamo.config.seed_inquiry import probe_access
 from dynamo.errors import NotReady
 from dynamo.features.shared_settings.exchange import SettingsExchange
 from dynamo.http.request import Request
 from dynamo.kernel.hosts import host_of, hosts_of, is_first
 from dynamo.kernel.membership.peer_table import PeerState
-from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.log import make_logger
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.runtime.repeater import Repeater
@@ -64,8 +61,6 @@ class UndecidedAccessGate:
         self._own_birth = own_birth
         self._in_thread = in_thread
         self._decision: Verdict | None = None
-        self._probed_modes: dict[str, str] = {}
-        """The access modes of older members, by boot id."""
         self._has_own_credentials = False
         """True if the node had keys before it met any member."""
         self._fault = ""
@@ -138,10 +133,12 @@ class UndecidedAccessGate:
         other_hosts = set(hosts_of(self._view.layout.names())) - {host_of(self._view.name)}
         if self._view.joined and ("open" in modes.values() or other_hosts <= modes.keys()):
             return "open"
-        # Members that are down, or other new nodes, may have supplied the keys.
-        return (
-            "wait" if self._has_credentials() and "open" not in modes.values() else "open for now"
+        # Members that are down, or other new nodes, may have supplied the keys. A refused member
+        # supplies neither its keys nor a report.
+        may_require_keys = self._has_credentials() or any(
+            map(self._view.protocol.is_refused, self._view.peers.by_name)
         )
+        return "wait" if may_require_keys and "open" not in modes.values() else "open for now"
 
     def _is_relevant(self, peer: PeerState) -> bool:
         """Return True if a member may belong to a cluster whose data this node could serve."""
@@ -157,29 +154,11 @@ class UndecidedAccessGate:
     def _access_mode_of(self, peer: PeerState) -> str | None:
         """Return a member's `access`, "" if it is undecided too, or None if that is unknown."""
         report = self._exchange.report_of(peer)
-        if report is None or peer.info is None:
-            return None
-        return (
-            report.values.get("access", "")
-            if report.values
-            else self._probed_modes.get(peer.info.boot)
-        )
-
-    async def _probe_older_members(self) -> None:
-        for peer in self._exchange.list_live_primaries().values():
-            is_older = (
-                self._exchange.report_of(peer) is not None and self._access_mode_of(peer) is None
-            )
-            if is_older and (info := peer.info) is not None and self._is_relevant(peer):
-                mode = await self._in_thread(partial(_probe_access_mode, info))
-                self._probed_modes[info.boot] = mode or (
-                    "keys" if self._has_credentials() else "open"
-                )
+        return None if report is None else report.values.get("access", "")
 
     async def _decide_access_mode(self) -> float | None:
         if self._decision == "open":
             return None
-        await self._probe_older_members()
         verdict = self._decision or self._evaluate_peers()
         try:
             if verdict == "keys":
@@ -215,13 +194,3 @@ class UndecidedAccessGate:
             return
         if is_first(self._view.name):
             await self._in_thread(change)
-
-
-def _probe_access_mode(info: NodeInfo) -> str:
-    """Return the `access` of a member that does not report it, or "" if it cannot be reached."""
-    try:
-        api = Address.parse(info.api)
-        is_on_other_machine = api.is_loopback and not Address.parse(info.cluster).is_loopback
-    except ValueError:
-        return ""
-    return "" if is_on_other_machine else probe_access(api)

@@ -25,7 +25,7 @@ from dynamo.features.shared_settings.messages import SettingsReport
 from dynamo.features.shared_settings.rules import IS_SET
 
 _NOT_REPORTED = ("cluster.name", "cluster.partitions", "replication.n")
-"""The handshake compares these, also with older releases."""
+"""The handshake compares these."""
 
 _NORMAL_FORMS: dict[str, Callable[[str], str]] = {
     "advertise.names": lambda name: name.lower().removesuffix("."),

@@ -12,7 +12,6 @@ import click
 from dynamo.cli_support.option_types import SECONDS
 from dynamo.cli_support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli_support.session import Session, with_cluster
-from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.text.phrases import escape_control_chars, render_latency, render_local_time
 
 POLL_S = 1.0
@@ -50,12 +49,7 @@ def command(
     query |= {"key": key or "", "slower": f"{min(slower or 0, 10**8):.6f}"}
     while True:
         polled_at = timing.now()
-        response = client.request("GET", "/v1/trace", query, accept=(404,))
-        if response.status == 404:
-            raise Failure(
-                "This node runs an older release. Select another with --node.", EXIT_NOT_FOUND
-            )
-        trace = response.json()
+        trace = client.request("GET", "/v1/trace", query).json()
         if "past" not in query and not trace["requests"]:
             hint = "" if once else " Waiting for requests; press Ctrl-C to stop."
             click.echo(f"No running or recent slow requests match.{hint}", err=True)

@@ -3,7 +3,6 @@
 import msgspec
 
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
-from dynamo.kernel.wire.protocol import AUDITS_AND_TRACES
 
 
 class TracedRequest(msgspec.Struct, frozen=True):
@@ -56,7 +55,6 @@ class TraceRead(PeerRequest[TraceReply], frozen=True, tag=121):
     """Ask a member for its running requests, and those that have ended in the last `past_s`."""
 
     lane = RELAYS
-    since = AUDITS_AND_TRACES
 
     wanted: TraceFilter
     past_s: float

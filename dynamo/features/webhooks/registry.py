@@ -15,7 +15,6 @@ from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import WEBHOOK_PREFIX
-from dynamo.kernel.wire.protocol import STORED_WEBHOOKS
 
 
 class StoredWebhook(msgspec.Struct, frozen=True, array_like=True):
@@ -92,8 +91,7 @@ class WebhookRegistry:
         return None
 
     async def store(self, name: str, registration: AllowedWebhook) -> None:
-        """Add or replace the named webhook. Raises `UnsupportedFeature`, `QuorumNotMet`."""
-        self.buckets.require_protocol_version(STORED_WEBHOOKS, "Stored webhooks need release 0.4")
+        """Add or replace the named webhook. Raises `QuorumNotMet`."""
         plaintext = msgspec.json.encode(registration.webhook).decode()
         ciphertext = await self.sealing.seal(WEBHOOK_PREFIX + name, plaintext)
         content = msgspec.msgpack.encode(StoredWebhook(ciphertext, registration.bucket_id))

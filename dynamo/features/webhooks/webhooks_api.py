@@ -11,7 +11,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from dynamo.config.schema import Webhook
 from dynamo.config.webhooks import NAME
-from dynamo.errors import BadRequest, NoSuchBucket, UnsupportedFeature
+from dynamo.errors import BadRequest, NoSuchBucket
 from dynamo.features.deliveries.rules.names import make_target_name
 from dynamo.features.webhooks.registry import AllowedWebhook, WebhookRegistry
 from dynamo.http.certificates import read_authorities
@@ -99,7 +99,7 @@ class WebhooksApi:
         balancing="once",
         body=_NewWebhookJson,
         responses={200: WebhookJson},
-        errors=(NoSuchBucket, UnsupportedFeature),
+        errors=(NoSuchBucket,),
     )
     async def post_webhook(self, request: Request) -> HttpResponse:
         """Register a webhook with a name derived from `url` and `only_for`."""
@@ -115,7 +115,7 @@ class WebhooksApi:
         path=WEBHOOK_NAME,
         body=_NewWebhookJson,
         responses={200: WebhookJson},
-        errors=(NoSuchBucket, UnsupportedFeature),
+        errors=(NoSuchBucket,),
     )
     async def put_webhook(self, request: Request, name: str) -> HttpResponse:
         """Register or update a webhook. Pending events go to the new URL."""

@@ -7,8 +7,9 @@ import json
 import pytest
 
 from dynamo.features.access.rules.bucket_policy import parse_identity_policy, parse_policy
+from dynamo.features.access.rules.old_formats import list_changed_semantics
 from dynamo.features.access.rules.policy_conditions import PolicyError
-from dynamo.features.access.rules.policy_review import list_changed_semantics, list_warnings
+from dynamo.features.access.rules.policy_review import list_warnings
 from dynamo.features.access.rules.statements import PolicyRequest
 from tests.features.access.policies import allow, document
 from tests.support.policies import verdict_of
@@ -49,7 +50,6 @@ def test_the_s3_part_of_an_aws_policy_works(change):
         for action in ("GetObject", "PutObject")
     ]
     assert verdicts == ["allow", "silent"]
-    assert policy.needs_release_0_6
     assert list_warnings(policy) == []
 
 

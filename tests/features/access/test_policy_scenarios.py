@@ -6,7 +6,6 @@ import json
 
 import pytest
 
-from dynamo.kernel.wire.protocol import RELEASE_0_6
 from tests.features.access.policies import allow, deny, document
 from tests.support.cluster import API_PORT
 from tests.support.keyed_store import (
@@ -153,21 +152,6 @@ def test_an_argument_of_another_action_satisfies_no_condition(store):
     store.set_policy(allow("*", "*", **when("s3:prefix", "open")))
     assert store.call(APP, "GET /box?prefix=open").status == 200
     assert store.call(APP, "GET /box/open?prefix=open").status == 403
-
-
-def test_a_policy_that_an_older_node_would_misread_waits_for_the_upgrade(store, monkeypatch):
-    protocol = store.cluster.nodes["n1"].kernel.cluster.view.protocol
-    stock = document({"Effect": "Allow", "Action": ["s3:Get*", "kms:Decrypt"], "Resource": "*"})
-    with monkeypatch.context() as patch:
-        patch.setattr(
-            type(protocol), "members_before", lambda _, version: ["n2"] * (version >= RELEASE_0_6)
-        )
-        assert b"Upgrade n2" in store.call(ADMIN, "PUT /v1/keys/app/policy", stock).body
-        put_policy(store, allow("GetObject", "box/*", Principal=ALL_KEYS), status=501)
-        put_policy(store, deny("Put*", "box/*"))
-        store.set_policy(allow("List*", "*"))
-    assert store.call(ADMIN, "PUT /v1/keys/app/policy", stock).status == 204
-    assert store.call(APP, "GET /box/open").status == 200
 
 
 def test_a_key_is_described_with_the_warnings_about_its_policy(store):

@@ -64,9 +64,8 @@ def test_links_public_files_and_s3_are_not_marked_despite_a_remembered_password(
     assert marks(store.stored("a")) == UNMARKED
 
 
-@pytest.mark.parametrize("agent", ["curl/8", "python-urllib3/2.0"])
-def test_a_program_that_sends_the_default_back_does_not_store_it(store, agent):
-    answer = store.visit("GET", f"{FILES}/a", Authorization=BEARER, User_Agent=agent)
+def test_a_program_that_sends_the_default_back_does_not_store_it(store):
+    answer = store.visit("GET", f"{FILES}/a", Authorization=BEARER)
     for value in (answer.headers["cache-control"], f"{DEFAULT_CACHE_CONTROL},"):
         store.visit("PUT", f"{FILES}/rest", b"x", Authorization=BEARER, Cache_Control=value)
         store.s3("PUT", "/box/s3", b"x", OWNER, Cache_Control=value)

@@ -239,10 +239,10 @@ def test_a_folder_whose_variable_has_no_value_yet_may_be_under_a_prefix():
         assert (policy.find(request) is not None) == is_possible
 
 
-def test_a_policy_with_claims_needs_release_0_7():
+def test_a_variable_of_a_token_counts_as_a_claim():
     statements = (ALL, allow("*", "box/${jwt:sub}"))
-    needs = [parse_identity_policy(text([each])).needs_release_0_7 for each in statements]
-    assert needs == [False, True]
+    has_claims = [parse_identity_policy(text([each])).has_claims for each in statements]
+    assert has_claims == [False, True]
 
 
 def test_a_session_may_name_its_key_and_the_owner_in_one_acl():

@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-from urllib.parse import urlencode
-
 import pytest
 
-from dynamo.features.audit import rules
 from dynamo.features.audit.filters import read_period
 from dynamo.features.audit.rules import AuditEntry, AuditQuery
 from dynamo.features.audit.segments import AuditSegmentStore
-from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
-from dynamo.kernel.wire.protocol import RELEASE_0_9
 from dynamo.runtime.folder import MemoryFolder
 from tests.features.audit.test_audit import Audited
 from tests.support.s3 import API_PORT
@@ -75,19 +70,3 @@ def test_the_route_takes_urls_and_returns_the_words_of_the_command() -> None:
     store.app("DELETE", "/v1/buckets/box/objects/a", port=API_PORT)
     for path in ("s3://box/a", "/v1/buckets/box/objects/a"):
         assert store.told(f"file={path}", "action_text", "target_text") == [("delete", "box/a")]
-
-
-def test_older_nodes_get_a_query_that_they_understand(monkeypatch: pytest.MonkeyPatch) -> None:
-    store = Audited(1)
-    store.app("DELETE", "/box/a")
-    monkeypatch.setattr(ProtocolVersionTracker, "all_support", lambda _, v: v <= RELEASE_0_9)
-    search = AuditSegmentStore.search
-
-    def search_like_older_node(*arguments):
-        with monkeypatch.context() as patch:
-            patch.setattr(rules, "is_printed_client", lambda text: False)
-            return search(*arguments)
-
-    monkeypatch.setattr(AuditSegmentStore, "search", search_like_older_node)
-    query = urlencode({"key": f"app ({store.key['id'][:8]}…)"})
-    assert store.told(query, "action_text") == [("CreateBucket",), ("delete",)]

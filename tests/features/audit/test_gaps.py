@@ -11,11 +11,9 @@ import attrs
 import pytest
 
 from dynamo.features.audit.coverage import CoverageMarkers, HostFacts, LogCoverage, LogGap
-from dynamo.features.audit.coverage_tracker import CoverageTracker
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.runtime.folder import MemoryFolder
 from dynamo.sim.world import world
-from tests.features.audit.test_audit import Audited
 from tests.support.operated_fleet import OperatedFleet
 
 FACTS = HostFacts(
@@ -69,14 +67,6 @@ def test_a_gap_that_cannot_be_stored_is_still_reported(monkeypatch: pytest.Monke
         markers.mark_failure(12)
         assert markers.update(FACTS, 13) == coverage
     assert markers.update(FACTS, 14) == start(folder, 20) == coverage
-
-
-def test_the_log_of_an_older_node_has_no_known_beginning(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def read_nothing(_: object) -> None: ...
-
-    monkeypatch.setattr(CoverageTracker, "read", read_nothing)
-    page = Audited(1).search()
-    assert (page["logs"], page["gaps"]) == ([{"node": "n1", "since": None}], [])
 
 
 @pytest.mark.long

@@ -55,10 +55,11 @@ def test_a_cluster_with_few_revocations_keeps_the_first_format() -> None:
     assert json.loads(Path("dir/backup.json").read_text())["format"] == 1
 
 
-def test_a_new_format_is_announced_once(aged, monkeypatch) -> None:
-    for limit, is_converted in ((1024, False), (20, True), (20, False)):
+def test_the_first_segment_raises_the_format(aged, monkeypatch) -> None:
+    for limit, version in ((1024, 1), (20, 2), (1024, 2)):
         monkeypatch.setattr(table_reader, "SEGMENT_STATES_MAX", limit)
-        assert ("release 0.7.0 or later" in aged.run("make dir").output) == is_converted
+        aged.run("make dir")
+        assert json.loads(Path("dir/backup.json").read_text())["format"] == version
 
 
 def test_no_revoked_key_returns_from_an_earlier_snapshot_or_another_backup(aged) -> None:

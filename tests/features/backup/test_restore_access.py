@@ -13,7 +13,7 @@ from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.access.rules.statements import PolicyRequest
 from dynamo.features.backup.permissions import settings, statements
 from tests.features.backup.conftest import Operator
-from tests.features.backup.secured import Secured, catalogs_of_release_0_4, statement
+from tests.features.backup.secured import Secured, statement
 from tests.support.policies import verdict_of
 from tests.support.receiver import URL
 from tests.support.s3 import ADMIN, WITH_KEYS
@@ -233,19 +233,6 @@ def test_an_open_cluster_and_a_bucket_that_became_public_are_reported(site):
     assert "access: open" in Operator(Site(site.s3, 2)).run("restore dir --yes --json").stderr
     site.set_public("shop")
     assert "`public` is read instead of none" in site.run("restore dir").stderr
-
-
-@pytest.mark.long
-def test_a_node_of_release_0_4_gets_only_what_is_not_revoked(site):
-    site.make_key("job")
-    site.set_grant("shop", "job")
-    time = site.snapshot()
-    site.set_grant("shop", "job", False)
-    site.snapshot()
-    new = Secured(site)
-    with catalogs_of_release_0_4():
-        new.run(f"restore dir --as-of {time}")
-    assert [new.can_read("shop/private", key) for key in ("app", "job")] == [True, False]
 
 
 @pytest.mark.long

@@ -131,14 +131,6 @@ def test_another_key_with_the_same_id_gets_no_rule(site):
     assert not can_log_in(new)
 
 
-def test_a_node_that_knows_no_issuers_still_gets_the_files(site, monkeypatch):
-    site.snapshot()
-    new = Secured(site)
-    monkeypatch.setattr(table, "IDENTITY_PREFIXES", ())
-    assert "issuer idp needs release 0.6" in new.run("restore dir", 1).stderr
-    assert new.can_read("shop/private", "owner")
-
-
 def test_a_logout_is_restored_and_never_made_older(site):
     first = site.snapshot()
     site.s3.cluster.pass_time(2)

@@ -11,7 +11,6 @@ import yaml
 
 from dynamo.config import ConfigError, load
 from dynamo.features.access.rules.entries import ALL_BUCKETS, Right
-from dynamo.kernel.wire.protocol import DEDUPLICATED_RETRIES, SPEAKS
 from tests.support.cluster import GossipCluster
 
 ROOT = Path(__file__).parents[3]
@@ -77,17 +76,6 @@ def test_a_start_undoes_neither_a_rotation_nor_a_revocation() -> None:
         {},
         ["bootstrap_key"],
     )
-
-
-@pytest.mark.long
-def test_first_upgraded_node_is_ready_and_grants_after_the_full_upgrade() -> None:
-    cluster = GossipCluster(serves=True)
-    cluster.form("n1", "n2", speaks=(SPEAKS[0], DEDUPLICATED_RETRIES - 1))
-    start(cluster, "n1")
-    rights = cluster.nodes["n1"].access_setup.keys.table.rights
-    assert rights() == []
-    cluster.start("n2", "n1")
-    cluster.until(lambda: rights() == [Right(ALL_BUCKETS, "a.b/c", "owner")], "it has its right")
 
 
 def test_a_former_bootstrap_key_is_reported_until_it_is_rotated() -> None:

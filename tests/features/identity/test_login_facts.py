@@ -1,4 +1,4 @@
-"""Long lists of groups keep their text, and no release reads a part of one as the whole."""
+"""Long lists of groups keep their text, and a part of one is never read as the whole."""
 
 from __future__ import annotations
 
@@ -34,10 +34,6 @@ def measure_plain_form(groups):
     return len(zlib.compress(msgspec.msgpack.encode(make_facts(groups))))
 
 
-def read_without_unpacking(data):
-    return msgspec.msgpack.decode(zlib.decompress(data), type=LoginFacts)
-
-
 @pytest.mark.parametrize("style", NAMES)
 def test_groups_whose_text_fitted_a_token_of_release_0_7_keep_it(style):
     random = Random(1)
@@ -45,11 +41,9 @@ def test_groups_whose_text_fitted_a_token_of_release_0_7_keep_it(style):
     count = bisect(range(900), FREE_BYTES_OF_0_7, key=lambda end: measure_plain_form(names[:end]))
     groups = names[: count - 1]
     facts = make_facts(groups)
-    data = encode_facts(facts, "id", FREE_BYTES, may_pack=True)
+    data = encode_facts(facts, "id", FREE_BYTES)
     assert len(data) <= FREE_BYTES
     assert sorted(decode_facts(data).claims["groups"]) == sorted(groups)
-    data = encode_facts(facts, "id", FREE_BYTES, may_pack=False)
-    assert read_without_unpacking(data) == decode_facts(data)
 
 
 @pytest.mark.long
@@ -58,7 +52,6 @@ def test_groups_whose_text_fitted_a_token_of_release_0_7_keep_it(style):
 def test_a_list_of_groups_is_complete_or_unknown(odd_groups, missing_bytes):
     groups = [*odd_groups, *(f"{'long' * 16}-{number}" for number in range(150))]
     bytes_max = measure_plain_form(groups) - missing_bytes
-    data = encode_facts(make_facts(groups), "id", bytes_max, may_pack=True)
+    data = encode_facts(make_facts(groups), "id", bytes_max)
     assert len(data) <= bytes_max
-    for facts in (decode_facts(data), read_without_unpacking(data)):
-        assert set(facts.claims.get("groups", groups)) == set(groups)
+    assert set(decode_facts(data).claims.get("groups", groups)) == set(groups)

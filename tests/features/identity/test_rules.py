@@ -330,9 +330,7 @@ def test_an_audience_that_is_added_again_has_another_admission():
     assert second.inherit_from(replace(first, is_strict=True)).is_strict
     assert not second.inherit_from(replace(first, is_strict=True), keeps_checks=False).is_strict
     assert second.clients == ["sts b", "sts c"]
-    assert (third.id, third.needs_release_0_7) == ("1", False)
-    assert replace(first, internal_url="i").needs_release_0_7
-    assert replace(first, session_s_max=900).needs_release_0_7
+    assert third.id == "1"
 
 
 @pytest.mark.parametrize(

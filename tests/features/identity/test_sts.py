@@ -12,7 +12,6 @@ import pytest
 
 from dynamo.features.access.rules.signature_v2 import sign_v2
 from dynamo.features.identity.sessions import VerifiedLogin
-from dynamo.kernel.wire.protocol import RELEASE_0_6
 from tests.features.access.policies import allow, document
 from tests.features.access.test_permission_rechecks import SlowClient
 from tests.features.identity.sts_store import FORM, StsStore, sts_error
@@ -179,15 +178,6 @@ def test_the_audit_log_names_the_file_of_a_refused_post_upload(store):
     assert store.call(NOBODY, "POST /box", signed_form(key_id, "new", *secrets)).status == 403
     (entry,) = json.loads(store.call(ADMIN, "GET /v1/audit?key=page").body)["entries"]
     assert entry["file"] == "box/new"
-
-
-def test_sts_names_the_nodes_to_upgrade(store, monkeypatch):
-    protocol = type(store.features.access.keys.buckets.view.protocol)
-    monkeypatch.setattr(protocol, "members_before", lambda _, v: ["n2"] * (v >= RELEASE_0_6))
-    for action in ("AssumeRole", "AssumeRoleWithWebIdentity", "GetCallerIdentity"):
-        answer = store.sts(ROOT, action)
-        assert sts_error(answer) == (501, "NotImplemented")
-        assert answer.text("Error/Message").endswith("Upgrade n2.")
 
 
 def test_no_credentials_are_issued_without_access_control_or_tls():

@@ -17,7 +17,6 @@ from dynamo.features.key_usage import recorder
 from dynamo.features.key_usage.messages import KeyUseRead
 from dynamo.features.key_usage.recorder import SAVE_DELAY_S
 from dynamo.features.key_usage.survey import REPLY_TIMEOUT_S
-from dynamo.kernel.wire.protocol import KEY_USE_RECORDS
 from dynamo.sim.clients.http_client import HttpClient
 from dynamo.sim.shell import Cluster
 from dynamo.sim.world.schedule import WallClock
@@ -291,7 +290,7 @@ def test_a_removed_node_leaves_a_gap():
     assert store.last_use()[2] <= removed_at + 62
 
 
-@pytest.mark.parametrize("interim", ["older release", "open access"])
+@pytest.mark.parametrize("interim", ["no writes", "open access"])
 def test_a_process_that_kept_no_record_leaves_a_gap(interim, monkeypatch):
     store = Store(2)
     store.stop("n2")
@@ -301,7 +300,7 @@ def test_a_process_that_kept_no_record_leaves_a_gap(interim, monkeypatch):
         assert store.last_use()[0] == "unknown"
     else:
         monkeypatch.setattr(recorder, "write_fact", lambda txn, key, row: None)
-        store.start("n2", speaks=(1, KEY_USE_RECORDS - 1))
+        store.start("n2")
     used_at = store.now
     store.stop("n2")
     monkeypatch.undo()

@@ -13,7 +13,6 @@ from dynamo.features.secret_rotation.command import explain_completion
 from dynamo.features.secret_rotation.rules import DROP
 from dynamo.http.certificates import BadCertificate, read_cert_and_key
 from dynamo.kernel.peers.member_tls import make_mutual_tls_context
-from dynamo.kernel.wire.protocol import RELEASE_0_8, RELEASE_0_9
 from dynamo.kernel.wire.secret_proof import PROOF_PREFIX
 from dynamo.sim.shell import RequestFailed
 from tests.features.secret_rotation.test_secret_rotation import NAMES, Rotating
@@ -118,18 +117,13 @@ def test_a_manual_rotation_does_not_end_the_exclusion(tmp_path, monkeypatch):
     cluster.check_n3_is_out()
 
 
-def test_proofs_begin_only_with_an_exclusion_that_all_members_support(tmp_path, monkeypatch):
+def test_proofs_begin_only_with_an_exclusion(tmp_path, monkeypatch):
     cluster = CertifiedCluster(tmp_path, monkeypatch)
     assert not cluster.rotate().startswith(PROOF_PREFIX)
-    versions = {"n1": RELEASE_0_8, "n2": RELEASE_0_9, "n3": RELEASE_0_8}
-    monkeypatch.setattr(cluster.world.node("n2").view.protocol, "version_of", versions.get)
-    assert not cluster.exclude_n3().startswith(PROOF_PREFIX)
-    message = explain_completion(cluster.ask("/v1/secret", at="n2"))
-    assert "NOT lock out n3" in message
-    assert "0.9.0 or later runs on n1." in message
-
-    versions["n1"] = RELEASE_0_9
-    cluster.rotate("n3")
+    assert cluster.exclude_n3().startswith(PROOF_PREFIX)
+    state = cluster.ask("/v1/secret", at="n2")
+    assert "A certificate alone admits no node" in explain_completion(state)
+    assert "NOT lock out n3" in explain_completion(state | {"requires_proof": False})
     cluster.start("n3")
     cluster.check_n3_is_out()
 

@@ -217,19 +217,6 @@ def test_a_secret_that_a_node_had_before_its_exclusion_is_replaced(
 
 
 @pytest.mark.long
-def test_exclusion_is_rejected_while_a_recipient_runs_an_older_release(
-    cluster: Rotating, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    cluster.kill("n3")
-    cluster.run(10)
-    monkeypatch.setattr(
-        cluster.world.node("n2").view.protocol, "version_of", {"n1": 5, "n2": 6, "n3": 5}.get
-    )
-    with pytest.raises(OperationRefused, match=r"upgrade n1 to release 0\.5"):
-        cluster.begin("n3")
-
-
-@pytest.mark.long
 def test_each_authority_stays_valid_until_it_is_dropped(cluster: Rotating) -> None:
     secrets, own = [OLD], cluster.part("n3").local_secrets
     for _ in range(2):

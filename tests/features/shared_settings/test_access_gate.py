@@ -6,13 +6,11 @@ import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from dynamo.config import Address
 from dynamo.config.inherited_access import AccessMarkerFiles
 from dynamo.config.restart_request import is_restart_requested, take_restart_request
 from dynamo.errors import NotReady
-from dynamo.features.shared_settings import new_node
 from dynamo.features.shared_settings.exchange import SettingsExchange
-from dynamo.features.shared_settings.messages import SettingsRead, SettingsReport
+from dynamo.features.shared_settings.messages import SettingsReport
 from dynamo.features.shared_settings.new_node import POLL_S, RETRY_S, WAIT_S, UndecidedAccessGate
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.ring.layout.layout import Layout
@@ -54,10 +52,6 @@ class NewNode:
         self.clock.advance(0)
         return peer
 
-    def meet_older(self, name, **hello):
-        self.view.protocol.older[name] = SettingsRead.since - 1
-        return self.meet(name, UNKNOWN, **hello)
-
     def hear_of(self, name, failure=""):
         """Learn of a member by gossip, without a handshake."""
         peer = self.view.add_peer(name)
@@ -88,16 +82,6 @@ class NewNode:
             wait.addErrback(lambda failure: failure.trap(NotReady))
             return "closed"
         return "open" if self.markers.read_undecided() is None else "open for now"
-
-
-@pytest.fixture(autouse=True)
-def probes(monkeypatch):
-    """Replace the probe of older members. Return the addresses asked, and the mode to report."""
-    probes = SimpleNamespace(addresses=[], mode="")
-    monkeypatch.setattr(
-        new_node, "probe_access", lambda api: probes.addresses.append(api) or probes.mode
-    )
-    return probes
 
 
 @pytest.fixture
@@ -143,6 +127,17 @@ def test_keys_from_members_that_are_down_close_the_node(node, field):
     assert node.describe() == "closed"
 
 
+def test_a_refused_member_closes_the_node_until_another_reports(node, monkeypatch):
+    node.view.add_peer("n2")
+    node.view.mark_down("n2")
+    assert node.describe() == "open for now"
+    monkeypatch.setattr(node.view.protocol, "is_refused", lambda name: name == "n2")
+    node.start()
+    assert node.describe() == "closed"
+    node.meet("n3", "open")
+    assert node.describe() == "open"
+
+
 def test_a_node_without_a_layout_is_no_founder(node):
     node.view.layout = Layout()
     node.view.joined = False
@@ -162,14 +157,13 @@ def test_a_node_decides_to_stay_open_only_once_it_has_joined(node):
     assert node.describe() == "open"
 
 
-def test_the_decision_to_stay_open_is_final(node, probes):
+def test_the_decision_to_stay_open_is_final(node):
     node.start()
     node.meet("n2", "open")
     node.meet("n3", "keys")
-    node.meet_older("n4")
+    node.meet("n4", UNKNOWN)
     assert node.describe() == "open"
     assert not list(node.gate.problems())
-    assert not probes.addresses
 
 
 def test_the_decision_for_keys_is_final_and_asks_for_one_restart(node):
@@ -271,48 +265,6 @@ def test_the_primary_process_records_the_cluster_that_it_has_bootstrapped(
     assert node.markers.read_undecided() == recorded_birth
     node.meet("n2", "keys", birth=0)
     assert node.describe() == "open for now"
-
-
-@pytest.mark.parametrize(
-    ("mode", "has_token", "state"),
-    [("keys", False, "keys"), ("open", True, "open"), ("", True, "keys"), ("", False, "open")],
-)
-def test_an_older_member_is_probed_and_otherwise_judged_by_the_keys(
-    node, probes, mode, has_token, state
-):
-    probes.mode = mode
-    node.keys.has_admin_token = has_token
-    node.meet_older("n2", api="10.0.0.2:8001")
-    assert node.describe() == "closed"
-    node.start()
-    assert node.describe() == state
-    assert probes.addresses == [Address.parse("10.0.0.2:8001")]
-
-
-def test_only_older_members_of_another_cluster_are_probed_and_only_once(founder, probes):
-    founder.meet_older("n2", birth=0)
-    founder.meet_older("n3", birth=OTHER_BIRTH)
-    founder.meet("n4", UNKNOWN, birth=OTHER_BIRTH)
-    founder.meet("n5", "open", birth=OTHER_BIRTH)
-    founder.start()
-    founder.clock.advance(RETRY_S)
-    assert len(probes.addresses) == 1
-
-
-@pytest.mark.parametrize(
-    ("api", "cluster", "state"),
-    [
-        ("127.0.0.1:8001", "127.0.0.1:7000", "open"),
-        ("127.0.0.1:8001", "10.0.0.2:7000", "keys"),
-        ("no address", "10.0.0.2:7000", "keys"),
-    ],
-)
-def test_a_loopback_port_of_another_machine_is_not_probed(node, probes, api, cluster, state):
-    probes.mode = "open"
-    node.keys.has_admin_token = True
-    node.meet_older("n2", api=api, cluster=cluster)
-    node.start()
-    assert node.describe() == state
 
 
 def test_a_request_waits_for_the_decision_unless_it_needs_no_key(node):

@@ -9,7 +9,6 @@ import pytest
 
 from dynamo.features.shared_settings.messages import SettingsRead
 from dynamo.features.shared_settings.rules import find_differences
-from dynamo.kernel.wire.protocol import RELEASE_0_6
 from tests.support.cluster import API_PORT, GossipCluster
 from tests.support.s3 import S3Cluster
 
@@ -96,15 +95,6 @@ def test_tokens_are_compared_unless_a_digest_would_reveal_them(secret, token, is
     report = node.features.settings.exchange.reporter.build()
     assert bool(report.values["cluster.metrics_token"]) == is_compared
     assert not any(word.encode() in msgspec.json.encode(report) for word in (token[::-1], SECRET))
-
-
-def test_an_older_member_is_not_compared():
-    cluster = GossipCluster(serves=True)
-    cluster.start("n1")
-    cluster.start("n2", "n1", speaks=(1, RELEASE_0_6), tls={"required": False})
-    cluster.until(cluster.whole, "the cluster has formed")
-    assert differences(cluster) == {}
-    assert SettingsRead not in {type(request) for _, to, request in cluster.sent if to == "n2"}
 
 
 @pytest.mark.parametrize(

@@ -9,14 +9,10 @@ from dynamo.config.first_start import Preparation, with_inherited_access
 from dynamo.config.inherited_access import AccessMarkerFiles
 from dynamo.config.restart_request import is_restart_requested
 from dynamo.config.secret_folder import SecretFolder
-from dynamo.features.shared_settings import new_node
 from dynamo.kernel.settings import Settings
-from dynamo.kernel.wire.protocol import RELEASE_0_6
 from tests.support import cluster_node
 from tests.support.cluster import API_PORT
 from tests.support.s3 import WITH_KEYS, S3Cluster, request_of
-
-OLDER = (1, RELEASE_0_6)
 
 
 @pytest.fixture
@@ -40,10 +36,8 @@ def status_of(s3, name):
     return s3.ask("GET", "/v1/keys", at=name, port=API_PORT).status
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-def test_a_replacement_serves_nobody_before_it_requires_keys(markers, monkeypatch, is_older):
-    monkeypatch.setattr(new_node, "probe_access", lambda api: "")
-    s3 = S3Cluster(2, speaks=OLDER if is_older else None, **WITH_KEYS)
+def test_a_replacement_serves_nobody_before_it_requires_keys(markers):
+    s3 = S3Cluster(2, **WITH_KEYS)
     s3.cluster.until(lambda: s3.cluster.nodes["n1"].features.access.keys.table.keys, "a key exists")
     node = s3.cluster.start("n2", "n1", wipe=True, access=None)
     s3.cluster.until(lambda: node.view.peers.by_name, "n2 has heard of n1")
@@ -60,10 +54,8 @@ def test_a_replacement_serves_nobody_before_it_requires_keys(markers, monkeypatc
     assert s3.cluster.start("n2", "n1", access=None).features.access.requires_keys
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-def test_a_node_stays_open_in_an_open_cluster_that_has_keys(markers, monkeypatch, is_older):
-    monkeypatch.setattr(new_node, "probe_access", lambda api: "open")
-    s3 = S3Cluster(1, speaks=OLDER if is_older else None)
+def test_a_node_stays_open_in_an_open_cluster_that_has_keys(markers):
+    s3 = S3Cluster(1)
     assert s3.ask("POST", "/v1/keys", b'{"name": "app"}', port=API_PORT).status == 201
     s3.cluster.start("n2", "n1", access=None)
     s3.cluster.until(lambda: s3.cluster.whole() and status_of(s3, "n2") == 200, "n2 serves")

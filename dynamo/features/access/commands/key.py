@@ -366,7 +366,7 @@ def _revoke_keys(session: Session, client: NodeClient, keys: list[Json]) -> None
     revocation = response.json()
     message = ""
     if response.status == 200:
-        members = revocation.get("known_to", ())
+        members = revocation["known_to"]
         verb = "rejects" if len(members) == 1 else "reject"
         message = f"{render_names(members)} {verb} the key{'s' * (len(keys) > 1)} from now on."
     if revocation.get("unknown_to"):
@@ -395,22 +395,18 @@ def list_keys(session: Session) -> None:
         click.echo("There are no keys. Create one with `dynamo key make NAME`.", err=True)
         return
     now = session.timing.wall()
-    has_last_use = "last_use" in keys[0]  # An older node reports none.
     rows = [
         (
             key["name"],
             key["id"],
             "never" if key["expires"] is None else render_local_time(key["expires"], now),
-            *([_describe_last_use(key["last_use"], now)] if has_last_use else []),
+            _describe_last_use(key["last_use"], now),
             append_account(_summarize_permissions(key), read_service_account(key)),
         )
         for key in keys
     ]
-    last_use_heading = ["LAST USED"] if has_last_use else []
-    print_table(
-        ("NAME", "ID", "EXPIRES", *last_use_heading, "PERMISSIONS"), rows, wrapped="PERMISSIONS"
-    )
-    reasons = {member["node"]: member["why"] for member in listing.get("silent", ())}
+    print_table(("NAME", "ID", "EXPIRES", "LAST USED", "PERMISSIONS"), rows, wrapped="PERMISSIONS")
+    reasons = {member["node"]: member["why"] for member in listing["silent"]}
     for reason in dict.fromkeys(reasons.values()):
         nodes = render_names([node for node in reasons if reasons[node] == reason])
         warn(escape_control_chars(f"The uses of keys through {nodes} are unknown ({reason})."))
@@ -433,11 +429,11 @@ def _describe_last_use(last_use: Json, now: float) -> str:
 
 
 def _summarize_permissions(key: Json) -> str:
-    if key.get("disabled"):
+    if key["disabled"]:
         return "disabled"
-    documents = key["policy"]["documents"] if key.get("policy") else ()
+    documents = key["policy"]["documents"] if key["policy"] else ()
     policies = [f"policy {name}".strip() for name in documents]
-    if (key.get("policy") or {}).get("session"):
+    if key["policy"] and key["policy"]["session"]:
         policies.append("limited by a session policy")
     return ", ".join((*describe_grants(key), *policies)) or "none"
 

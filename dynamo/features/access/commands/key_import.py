@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
 from shlex import quote
 from zipfile import BadZipFile, ZipFile
@@ -82,12 +81,11 @@ def import_keys(
     """
     client = session.client()
     existing_keys = {key["id"]: key for key in fetch_keys(client)}
-    _refuse_old_node(existing_keys.values())
     root_ids = [name for name, key in existing_keys.items() if _is_root(key)]
     root_users = [root_user] if root_user else root_ids
     keys, external_users = _read_export_file(file, root_users)
     if not keep_missing:
-        imported_ids = {name for name, key in existing_keys.items() if key.get("imported")}
+        imported_ids = {name for name, key in existing_keys.items() if key["imported"]}
         # No export has the root user, so no later import could enable its key again.
         missing_ids = sorted(imported_ids - {*root_ids, *root_users, *(key.id for key in keys)})
         keys += [_make_missing_key(existing_keys[key_id]) for key_id in missing_ids]
@@ -122,22 +120,6 @@ def import_keys(
         raise Failure(
             f"The permissions of {escape_control_chars(render_names(failed_ids))} differ from "
             "MinIO's. `dynamo key policy KEY FILE` sets another policy."
-        )
-
-
-def _refuse_old_node(keys: Iterable[Json]) -> None:
-    """Raise if the node would undo `key policy --service-accounts`, as those before 0.13 do."""
-    if changed_ids := [
-        key["id"]
-        for key in keys
-        if "service_account" not in key
-        and read_service_account(key)
-        and not _has_imported_policy(key)
-    ]:
-        raise Failure(
-            "Nothing was imported, because this node would undo the policies that were set here "
-            f"for {escape_control_chars(render_names(changed_ids))}. Use a node with release 0.13 "
-            "or later."
         )
 
 
@@ -179,10 +161,10 @@ def _read_export_file(file: str, root_users: list[str]) -> tuple[list[ExportedKe
 
 def _is_root(key: Json) -> bool:
     """Return True for the root key that a migration has added, or a key that owns all buckets."""
-    if key.get("imported"):
+    if key["imported"]:
         return bool(key["name"] == ROOT_KEY_NAME)
-    owns_all = any(grant["right"] == "owner" for grant in key.get("in_all_buckets", ()))
-    return owns_all and not (key.get("policy") or key.get("disabled"))
+    owns_all = any(grant["right"] == "owner" for grant in key["in_all_buckets"])
+    return owns_all and not (key["policy"] or key["disabled"])
 
 
 def describe_policies(key: ExportedKey) -> str:
@@ -215,11 +197,9 @@ def import_key(client: NodeClient, key: ExportedKey, existing_key: Json | None) 
     field_names = ("secret", "user", "policies", "session_policy", "expires")
     body = {name: getattr(key, name) for name in field_names}
     path = f"/v1/keys/{quote_segment(key.id)}/import"
-    named_body = body | {"account_name": key.account_name} if key.account_name else body
-    response = client.request("PUT", path, body=named_body, accept=(400, 409, 413))
-    if key.account_name and response.json().get("code") == "bad_body":
-        # A node before release 0.13 refuses the name.
-        response = client.request("PUT", path, body=body, accept=(400, 409, 413))
+    if key.account_name:
+        body["account_name"] = key.account_name
+    response = client.request("PUT", path, body=body, accept=(400, 409, 413))
     result = response.json()
     if response.status != 200:
         return _ImportReport(key.id, problems=[result["detail"]])
@@ -237,7 +217,7 @@ def import_key(client: NodeClient, key: ExportedKey, existing_key: Json | None) 
             "X-Forwarded headers of a proxy do not count."
         )
     if existing_key is not None and (grants := ", ".join(describe_grants(existing_key))):
-        # Release 0.4.0 translated policies into grants, which may be wider.
+        # An imported key may have grants in place of its policies, and they may be wider.
         (report.warnings if existing_key["imported"] else report.problems).append(
             f"Besides its policies it has these grants: {grants}. See `dynamo key disallow`."
         )

@@ -47,7 +47,7 @@ def select_key(keys: Sequence[Json], name_or_id: str) -> Json:
 
 def describe_grants(key: Json) -> Iterable[str]:
     """Yield a short description of each grant of a key."""
-    for right in key.get("in_all_buckets", ()):
+    for right in key["in_all_buckets"]:
         yield f"{right['right']} {ALL}/{right['prefix'] or ''}"
     for right in key["rights"]:
         yield f"{right['right']} {right['bucket']}/{right['prefix'] or ''}"

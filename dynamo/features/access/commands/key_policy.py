@@ -57,8 +57,8 @@ def policy(
     keys = fetch_keys(client)
     access_key = select_key(keys, key)
     if file is None and not remove:
-        _print_policy(access_key.get("policy"), as_json=session.as_json)
-        _print_warnings(access_key.get("policy"))
+        _print_policy(access_key["policy"], as_json=session.as_json)
+        _print_warnings(access_key["policy"])
         return
     path = f"/v1/keys/{quote_segment(access_key['id'])}/policy"
     text = _EMPTY_POLICY if file is None else read_policy_file(file)
@@ -102,8 +102,7 @@ def _set_inherited_policies(client: NodeClient, accounts: list[Json], text: str)
             _send_policy(client, f"/v1/keys/{quote_segment(account['id'])}/inherited-policy", text)
         except Failure as failure:
             failed_accounts.append(account)
-            is_outdated = failure.code == "no_such_route"
-            message = f"{label}: {'Upgrade the node first.' if is_outdated else failure.message}"
+            message = f"{label}: {failure.message}"
         else:
             grants = ", ".join(describe_grants(account))
             message = (

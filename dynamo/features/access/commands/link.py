@@ -63,14 +63,7 @@ def command(
         **fields,
     }
     client = session.client()
-    try:
-        response = client.request("POST", "/v1/links", body=body)
-    except Failure as failure:
-        if failure.code == "bad_body" and failure.subject in body:
-            raise Failure(
-                "This node's release does not have these options. Upgrade it first."
-            ) from None
-        raise
+    response = client.request("POST", "/v1/links", body=body)
     if session.as_json:
         session.print_response(response)
     else:

@@ -43,8 +43,8 @@ def command() -> None:
 def rotate(session: Session, conf: str | None, yes: bool) -> None:
     """Replace the admin token, and print the new one.
 
-    All nodes then reject the old token. Nodes that have the file secrets/admin update it; a node
-    that is down deletes the file when it restarts.
+    All nodes that respond then reject the old token, and the others once they rejoin. Nodes that
+    have the file secrets/admin update it; a node that is down deletes the file when it restarts.
 
     If the token is lost, run this with --conf on any node's machine, as the user that runs the
     node.

@@ -12,10 +12,9 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
-from dynamo.features.access.rules.condition_keys import KEYS_SINCE_0_6, SESSION_ARN, strip_tag_name
+from dynamo.features.access.rules.condition_keys import SESSION_ARN
 from dynamo.features.access.rules.patterns import (
     has_variables,
-    list_variables,
     matches_pattern,
 )
 from dynamo.features.access.rules.policy_conditions import (
@@ -108,10 +107,7 @@ def parse_policy(text: str, bucket: str) -> Policy:
         > VARIABLES_MAX
     ):
         raise PolicyError(f"Variables can appear in at most {VARIABLES_MAX} strings of a policy.")
-    return Policy(
-        tuple(statements),
-        any(_needs_release_0_6(statement, _KNOWN_ACTIONS) for statement in statements),
-    )
+    return Policy(tuple(statements))
 
 
 def parse_identity_policy(text: str) -> Policy:
@@ -119,20 +115,15 @@ def parse_identity_policy(text: str) -> Policy:
     elements, with_variables = _read_statements(text)
     read_actions = partial(_parse_actions, names=_IDENTITY_ACTIONS)
     statements = []
-    is_rewritten = False
     for number, element in enumerate(elements, 1):
         with _locate_errors(element, number):
             s3_element = _without_other_services(element)
-        is_rewritten |= s3_element != element
         statements.append(
             parse_identity_statement(
                 s3_element, number, read_actions, with_variables=with_variables
             )
         )
-    needs_0_6 = is_rewritten or any(
-        _needs_release_0_6(statement, _IDENTITY_ACTIONS) for statement in statements
-    )
-    return Policy(tuple(statements), needs_0_6)
+    return Policy(tuple(statements))
 
 
 def _without_other_services(statement: Mapping[str, Any]) -> dict[str, Any]:
@@ -165,16 +156,6 @@ def _without_other_services(statement: Mapping[str, Any]) -> dict[str, Any]:
 def _is_other_service_action(text: str) -> bool:
     service, _, name = text.partition(":")
     return name in _AWS_ONLY if service == "s3" else bool(_FOREIGN_ACTION.fullmatch(text))
-
-
-def _needs_release_0_6(statement: Statement, older_actions: Iterable[str]) -> bool:
-    keys = [condition.key for condition in statement.conditions]
-    keys += [key for text in statement.texts() for key in list_variables(text)]
-    return (
-        statement.names_all_keys
-        or not KEYS_SINCE_0_6.isdisjoint(map(strip_tag_name, keys))
-        or not all(_matches_any(pattern, older_actions) for pattern in statement.actions.items)
-    )
 
 
 def _matches_any(pattern: str, names: Iterable[str]) -> bool:

@@ -91,22 +91,14 @@ KEYS_OF_NETWORKS = frozenset(
 )
 """Condition keys for AWS networks, organizations and services. They make a statement non-public."""
 
-KEYS_SINCE_0_6 = frozenset(
-    (
-        *("s3:tlsversion", "aws:requestedregion", "s3:locationconstraint"),
-        *("aws:calledviafirst", "aws:calledvialast", "aws:vpcsourceip", "aws:sourceorgpaths"),
-        *("aws:principalorgpaths", "aws:resourceorgid", "aws:resourceorgpaths"),
-        *("aws:principalservicenameslist", "aws:resourcetag/", "s3:buckettag/"),
-        *("s3:accesspointnetworkorigin", "s3:accesspointtag/", "s3:accessgrantsinstancearn"),
-    )
-)
-"""The keys that make a policy unreadable for earlier releases."""
-
-ABSENT_KEYS = (KEYS_SINCE_0_6 - KEYS) | {
-    *KEYS_OF_NETWORKS,
+ABSENT_KEYS = KEYS_OF_NETWORKS | {
+    *("aws:calledviafirst", "aws:calledvialast", "aws:vpcsourceip", "aws:sourceorgpaths"),
+    *("aws:principalorgpaths", "aws:resourceorgid", "aws:resourceorgpaths"),
+    *("aws:principalservicenameslist", "aws:resourcetag/", "s3:buckettag/"),
+    *("s3:accesspointnetworkorigin", "s3:accesspointtag/", "s3:accessgrantsinstancearn"),
     *("aws:multifactorauthpresent", "aws:multifactorauthage"),
     *("aws:principalservicename", "aws:calledvia", "aws:federatedprovider", "aws:sourceidentity"),
-    "aws:principaltag/",
+    *("aws:principaltag/", "s3:locationconstraint"),
 }
 """Condition keys that policies may use, but that never have a value."""
 

@@ -108,7 +108,7 @@ class StoredKey(msgspec.Struct, frozen=True, array_like=True):
     """The `rotated_by` of `old_secret`."""
 
     service_account: ServiceAccount | None = None
-    """Read it with `find_service_account`, because releases before 0.13 omit or drop it."""
+    """Read it with `find_service_account`. Some accounts name their user only in `policy`."""
 
     def find_service_account(self, key_id: str) -> ServiceAccount | None:
         user = self.policy.minio_user if self.policy else ""

@@ -26,7 +26,7 @@ LIST_CLAIMS = ("aud", "groups")
 
 TOKEN_GROUPS = "token_groups"
 """The entry of `Person.claims` with the groups of the issuer's token, if there may be further ones.
-No policy can name it, so earlier releases ignore it."""
+No policy can name it."""
 
 DIGEST_BYTES = 8
 

@@ -156,7 +156,7 @@ _AWS_ONLY = """
     UpdateObjectEncryption UpdateStorageLensGroup
 """
 AWS_ONLY = frozenset(_AWS_ONLY.split())
-"""The other S3 actions of AWS. They match nothing, and releases before 0.6.0 reject them."""
+"""The other S3 actions of AWS. They match nothing."""
 
 VERSION_ACTIONS = {
     "GetObject": "GetObjectVersion",

@@ -16,11 +16,9 @@ Json = Mapping[str, Any]
 
 
 def read_service_account(key: Json) -> ServiceAccount | None:
-    """Return None unless the key is a service account. An older node reports only its policy."""
-    if account := key.get("service_account"):
-        return ServiceAccount(account["user"], account["name"])
-    user = (key.get("policy") or {}).get("minio_user")
-    return ServiceAccount(user) if user and user != key["id"] else None
+    """Return None unless the key is a service account."""
+    account = key["service_account"]
+    return ServiceAccount(account["user"], account["name"]) if account else None
 
 
 def list_service_accounts(keys: Iterable[Json], user: str) -> list[Json]:

@@ -1,6 +1,6 @@
 """AWS Signature Version 2, in the `Authorization` header or a presigned URL.
 
-boto3 still presigns with it in eight regions, including us-east-1, and some older clients sign
+boto3 still presigns with it in eight regions, including us-east-1, and some other clients sign
 headers with it. See "Signing and authenticating REST requests" in the AWS documentation.
 """
 

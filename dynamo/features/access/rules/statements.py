@@ -316,12 +316,9 @@ class Statement:
 class Policy:
     statements: tuple[Statement, ...]
 
-    needs_release_0_6: bool = False
-    """True if earlier releases cannot parse the policy, or would admit anonymous clients by it."""
-
     @property
-    def needs_release_0_7(self) -> bool:
-        """True if earlier releases cannot parse the policy."""
+    def has_claims(self) -> bool:
+        """True if the policy tests the claims or the names of temporary credentials."""
         return any(statement.claim_keys or statement.session_arns for statement in self.statements)
 
     @cached_property

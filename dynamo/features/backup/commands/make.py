@@ -37,7 +37,6 @@ from dynamo.features.backup.engine.repository import (
     BackupRepository,
     open_to_write,
 )
-from dynamo.features.backup.rules.cipher import SEGMENTED_FORMAT, SEGMENTS_NOTE
 from dynamo.features.backup.rules.manifest import Catalog
 from dynamo.features.backup.rules.snapshots import BackupState, snapshot_file_name
 from dynamo.features.backup.status_line import CLOCK_SKEW_S
@@ -222,16 +221,9 @@ class _BackupJob:
         with ProgressBar(self.client.timing, in_bytes=True) as bar:
             progress = BackupProgress(bar)
             run = BackupRun(self.client, self.repo, progress, self.catalog, self.compares_all)
-            old_format = self.repo.read_format_version()
-            try:
-                snapshot = run.run(
-                    self.pruner.now_ms,
-                    self.retention.duration_ms,
-                    is_new_cluster=self.is_new_cluster,
-                )
-            finally:
-                if old_format < SEGMENTED_FORMAT <= self.repo.read_format_version():
-                    self.warnings.add(f"{self.repo.path} now has a new format. {SEGMENTS_NOTE}")
+            snapshot = run.run(
+                self.pruner.now_ms, self.retention.duration_ms, is_new_cluster=self.is_new_cluster
+            )
         self.unreadable_summary = format_counts(progress.counts, gaps="file", buckets="bucket")
         return snapshot
 

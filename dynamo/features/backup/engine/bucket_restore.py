@@ -44,7 +44,6 @@ from dynamo.features.backup.rules.restoring import missing_versions
 from dynamo.features.backup.rules.snapshots import BucketState, PageEntry
 from dynamo.features.backup.rules.visibility import OrderConflicts
 from dynamo.kernel.model.formats.parts import PARTS_META
-from dynamo.kernel.model.size_limits import CHUNKS_MAX
 
 LONG_JOIN_BYTES = 10 * 1024**3
 """The file size from which a node may need longer than the usual timeout to join the segments."""
@@ -57,9 +56,7 @@ _REPLACES_REASON = (
 _RESTRICTED_REASON = (
     "Its ACL was restricted after the snapshot. The removed grants are not restored."
 )
-_UNREADABLE_REASON = (
-    "The cluster still cannot read it. A repair needs release 0.5 or later on the node."
-)
+_UNREADABLE_REASON = "The cluster still cannot read it."
 
 _VersionsByName = dict[str, tuple[SavedVersion, ...]]
 
@@ -323,8 +320,6 @@ class BucketRestorer:
         upload: protocol.SegmentUpload = self.client.send(
             "uploads", request, protocol.SegmentUpload
         )
-        if version.size > CHUNKS_MAX * SMALL_CHUNK_BYTES and not upload.takes_huge_files:
-            raise Failure("A file above 419 GB needs release 0.10.0 or later on all nodes.")
         stored_numbers = set(upload.numbers)
         offsets = _list_offsets(version)
         has_large_chunks = any(chunk.size > SMALL_CHUNK_BYTES for chunk in version.chunks)

@@ -11,7 +11,6 @@ import msgspec
 
 from dynamo.bounds import backoff
 from dynamo.cli_support.session import Session
-from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient, read_all
 from dynamo.features.backup.rules import protocol
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedRecord, StoredPiece
@@ -63,22 +62,12 @@ class BackupClient:
 
     def read_catalog(self, known_digests: frozenset[int] | None = None) -> Catalog:
         """Fetch the cluster's buckets, access keys and permissions. See `CatalogWanted`."""
-        response = _post(
-            self._client, _PATH + "catalog", protocol.CatalogWanted(known_digests), read_all
-        )
-        if response.status in (404, 405):  # Releases before 0.7.0 send all revocations at once.
-            response = self._client.request("GET", _PATH + "catalog", accept=(404,))
-        if response.status == 404:
-            raise Failure("Backups require release 0.4 or later on the node.")
-        if response.status != 200:
-            raise self._client.make_failure(response)
-        return msgspec.msgpack.decode(response.body, type=Catalog)
+        catalog: Catalog = self.send("catalog", protocol.CatalogWanted(known_digests), Catalog)
+        return catalog
 
     def record_backup(self, backup: LastBackup) -> None:
         """Report a complete backup to the cluster. Raises `Failure`."""
-        body = msgspec.to_builtins(backup)
-        if self._client.request("POST", _PATH + "last", body=body, accept=(404,)).status == 404:
-            raise Failure("Recording backups requires release 0.5 or later on the node.")
+        self._client.request("POST", _PATH + "last", body=msgspec.to_builtins(backup))
 
     def send(
         self,
@@ -116,16 +105,7 @@ class BackupClient:
 
     def is_readable(self, request: protocol.ContentWanted) -> bool:
         """Return True if the cluster can read a range of a version."""
-        response = _post(self._client, _PATH + "verify", request, read_all)
-        if response.status == 200:
-            return msgspec.msgpack.decode(response.body, type=bool)
-        if response.status != 404:
-            raise self._client.make_failure(response)
-        # Release 0.4 lacks that route, so the range is downloaded.
-        range_piece = StoredPiece(b"", request.stop - request.start)
-        received_pieces = list[StoredPiece]()
-        self.read_content(request, [range_piece], lambda piece, _: received_pieces.append(piece))
-        return bool(received_pieces)
+        return bool(self.send("verify", request, bool))
 
     def read_content(
         self,

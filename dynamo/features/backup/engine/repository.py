@@ -38,7 +38,7 @@ EXPECTED = "expected"
 """A directory with an empty file for each snapshot that has not been pruned."""
 
 DROPPED = ".dropped"
-"""The suffix of a snapshot that release 0.4 was pruning when it was interrupted."""
+"""The suffix of a snapshot that an interrupted prune has renamed, but not removed."""
 
 DISK_FULL = "backup_disk_full"
 """The code of the `Failure` for a full disk or an exceeded quota."""
@@ -249,7 +249,7 @@ class BackupRepository:
         return max((header.format for header in _read_headers(self.path).values()), default=0)
 
     def upgrade_format_version(self, version: int) -> None:
-        """Durably lock out the releases that do not read this format."""
+        """Durably lock out the commands that do not read this format."""
         for name, header in _read_headers(self.path).items():
             if header.format < version:
                 new_header = msgspec.structs.replace(header, format=version)

@@ -175,8 +175,8 @@ class RestoreRun:
         earlier_indexes = snapshots.list_earlier_indexes(state.bucket)
         selected_ms = snapshots.selected.time_ms
         restored_ms = target.restored_ms
-        # Earlier releases and restores of a prefix leave no record. If clients use such a copy,
-        # assume the first snapshot that can have brought its files.
+        # A copy may have no record of its snapshot, as after the restore of a prefix. If clients
+        # use it, assume the first snapshot that can have brought its files.
         if (prefix or not restored_ms) and has_later_version(
             self.client.list_records(target, "", None), selected_ms
         ):

@@ -24,7 +24,6 @@ from dynamo.features.backup.permissions.grants import GrantPlan, GrantPlanner, G
 from dynamo.features.backup.permissions.history import (
     PermissionHistory,
     PermissionIndex,
-    rebind_entry_name,
 )
 from dynamo.features.backup.permissions.keys import KeyRestorePlan, plan_key_restore, secret_of
 from dynamo.features.backup.permissions.statements import Statement, build_rename_denials
@@ -55,8 +54,7 @@ _TRUST_OUTCOMES = {
     "revoked": "is not restored, because it was removed after the snapshot.",
     "orphaned": "is not restored, because the cluster lacks its saved issuer or access key.",
     "kept": "keeps its current settings, which differ from the saved ones.",
-    "untracked": "is not restored, because a node before release 0.6 made the snapshot, and did "
-    "not record removals. Add it again.",
+    "untracked": "is not restored, because the snapshot does not record removals. Add it again.",
 }
 _KEY_FIELDS = {
     "policy": "identity policy",
@@ -104,8 +102,7 @@ class AccessRestorer:
     @property
     def loses_access_control(self) -> bool:
         """True if the saved cluster required access keys, and this one does not."""
-        permissions = self._cluster.catalog.permissions
-        is_open = permissions is not None and not permissions.requires_keys
+        is_open = not self._cluster.permissions.requires_keys
         return is_open and self._history.selected.permissions.requires_keys
 
     def find_newer_snapshot_time(self) -> int | None:
@@ -174,9 +171,7 @@ class AccessRestorer:
         ]
         for start in range(0, len(logouts), ENTRIES_MAX):
             request = EntriesToRestore(logouts=tuple(logouts[start : start + ENTRIES_MAX]))
-            if not self._client.restore_entries(request):
-                warn("The logouts of `dynamo issuer logout` are not restored before release 0.7.")
-                return
+            self._client.restore_entries(request)
 
     def _restore_key(self, key_id: str, plan: KeyRestorePlan) -> None:
         saved_entry = self._history.keys[key_id].saved
@@ -245,37 +240,16 @@ class AccessRestorer:
                     if right
                     else _describe_entry(entry.name)
                 )
-                reason = "It changed during the restore. Run the command again."
-                if self._cluster.catalog.permissions is None:
-                    reason = (
-                        "It was revoked in the cluster, or needs release 0.5 or later on the node."
-                    )
-                self._report_failure(f"{subject} could not be updated. {reason}")
+                self._report_failure(
+                    f"{subject} could not be updated. It changed during the restore. Run the "
+                    "command again."
+                )
         return is_accepted
 
     def _send_changes(self, changes: tuple[EntryChange, ...]) -> Iterable[Outcome]:
         if self._is_dry_run:
             return ["restored" for _ in changes]
-        if self._cluster.catalog.permissions is None:
-            return map(self._send_to_old_node, changes)
         return self._client.restore_entries(EntriesToRestore(changes=changes))
-
-    def _send_to_old_node(self, change: EntryChange) -> Outcome:
-        """Apply a permission change on a release 0.4 node, which can only create new entries."""
-        desired = change.wanted
-        if desired.is_deleted:
-            return "differs" if change.seen else "same"
-        if change.seen:
-            existing = self._cluster.entries[desired.bucket_id][desired.name]
-            return (
-                "differs" if desired.content and self._compare_keys(existing, desired) else "same"
-            )
-        if desired.name.startswith(IDENTITY_PREFIXES):
-            return "differs"
-        if desired.content and decode_key(desired.content).policy:
-            return "differs"
-        entry = SavedEntry(rebind_entry_name(desired.name, desired.bucket_id), desired.content)
-        return self._client.restore_entries(EntriesToRestore((entry,)))[0]
 
     def _apply_grants(self, plans: Sequence[GrantPlan], scope: str) -> None:
         conflicting_keys = {
@@ -298,21 +272,12 @@ class AccessRestorer:
 
     def _apply_trust(self, plans: Iterable[TrustRestorePlan]) -> None:
         for name, outcome, change in plans:
-            try:
-                if change is not None and not self._apply_changes([change]):
-                    continue
-                if outcome == "added":
-                    self.progress.count("rules" if name.startswith(TRUST_PREFIX) else "issuers")
-                elif outcome in _TRUST_OUTCOMES:
-                    warn(f"{_describe_entry(name)} {_TRUST_OUTCOMES[outcome]}")
-            except Failure as error:
-                if error.code not in ("bad_body", "not_implemented") or outcome == "removed":
-                    raise
-                # An older cluster must still get its files.
-                if change is not None and not change.wanted.is_deleted:
-                    self._report_failure(
-                        f"{_describe_entry(name)} needs release 0.6 or later on all nodes."
-                    )
+            if change is not None and not self._apply_changes([change]):
+                continue
+            if outcome == "added":
+                self.progress.count("rules" if name.startswith(TRUST_PREFIX) else "issuers")
+            elif outcome in _TRUST_OUTCOMES:
+                warn(f"{_describe_entry(name)} {_TRUST_OUTCOMES[outcome]}")
 
     def restore_unplanned_entries(
         self, entries: Iterable[SavedEntry], bucket: OfBucket | None

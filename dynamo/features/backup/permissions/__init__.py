@@ -2,6 +2,8 @@
 
 stored       the permissions and revocations in a snapshot, and the changes that a node accepts
 table        reads and changes them on a node; the only module with I/O
+entry_names  the entries that count as permissions
+old_formats  infers the permissions of a snapshot that has recorded none
 history      combines all snapshots of a backup
 keys         decides what happens to an access key
 grants       decides which grants are added or revoked

@@ -8,30 +8,15 @@ from collections.abc import Iterator
 import attrs
 from msgspec.structs import replace
 
-from dynamo.features.access.rules.entries import key_id_of, parse_grant_entry_name
+from dynamo.features.access.rules.entries import key_id_of
 from dynamo.features.backup.permissions.keys import KeyHistory, decrypt_secret, secret_of
-from dynamo.features.backup.permissions.settings import settings_of
-from dynamo.features.backup.permissions.stored import BucketAccess, EntryState, Permissions
+from dynamo.features.backup.permissions.old_formats import infer_permissions
+from dynamo.features.backup.permissions.stored import BucketAccess, EntryState
 from dynamo.features.backup.rules.manifest import Catalog
-from dynamo.features.identity.rules.trust import IDENTITY_PREFIXES
 from dynamo.kernel.model.formats.entries import (
-    ACCESS_KEY_PREFIX,
     BOOTSTRAP_PREFIX,
     PERMISSION_PREFIX,
-    REMOTE_PREFIX,
-    WEBHOOK_PREFIX,
-    bucket_id_of_permission,
 )
-from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
-
-TRACKED = (ACCESS_KEY_PREFIX, PERMISSION_PREFIX, REMOTE_PREFIX, WEBHOOK_PREFIX, *IDENTITY_PREFIXES)
-"""Name prefixes of the bucket table entries that grant access to files."""
-
-
-def rebind_entry_name(name: str, bucket_id: bytes) -> str:
-    """Rewrite a grant's entry name for another bucket id. Return other entry names unchanged."""
-    right = parse_grant_entry_name(name)
-    return name if right is None else replace(right, bucket_id=bucket_id).entry_name
 
 
 class PermissionIndex:
@@ -39,7 +24,7 @@ class PermissionIndex:
 
     def __init__(self, catalog: Catalog) -> None:
         self.catalog = catalog
-        self.permissions = catalog.permissions or _infer_permissions(catalog)
+        self.permissions = catalog.permissions or infer_permissions(catalog)
         self.entries = defaultdict[bytes, dict[str, EntryState]](dict)
         """Entries by bucket id and name."""
         self.revoked = defaultdict[str, Counter[str]](Counter)
@@ -59,31 +44,6 @@ class PermissionIndex:
         """Yield the entries that are in effect."""
         for bucket_id in (b"", *(bucket.id for bucket in self.catalog.buckets)):
             yield from (entry for entry in self.entries[bucket_id].values() if not entry.is_deleted)
-
-
-def _infer_permissions(catalog: Catalog) -> Permissions:
-    """Derive permissions from a release 0.4 catalog, using its time for the missing timestamps."""
-    stamp = catalog.now_ms << LOGICAL_BITS
-    names = {b"": "", **{bucket.id: bucket.name for bucket in catalog.buckets}}
-    template = EntryState("", created_ms=catalog.now_ms, made=stamp, stamp=stamp)
-    entries = tuple(
-        replace(
-            template,
-            name=rebind_entry_name(entry.name, b""),
-            bucket=names[bucket_id],
-            bucket_id=bucket_id,
-            content=entry.content,
-        )
-        for group in (catalog.entries, *(bucket.entries for bucket in catalog.buckets))
-        for entry in group
-        if entry.name.startswith(TRACKED)
-        if (bucket_id := bucket_id_of_permission(entry.name) or b"") in names
-    )
-    buckets = tuple(
-        BucketAccess(bucket.name, bucket.id, bucket.created_ms, settings_of(bucket), stamp)
-        for bucket in catalog.buckets
-    )
-    return Permissions(entries, buckets, requires_keys=any(key_id_of(e.name) for e in entries))
 
 
 @attrs.define(eq=False, repr=False)
@@ -161,7 +121,7 @@ class PermissionHistory:
                 )
 
     def _infer_revocations(self, snapshot: PermissionIndex) -> None:
-        """Treat entries that disappear in a release 0.4 snapshot as revoked."""
+        """Treat entries as revoked if they disappear in a snapshot that records no revocations."""
         previous = self._previous
         if (
             previous is None

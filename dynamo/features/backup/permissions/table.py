@@ -19,7 +19,7 @@ from dynamo.features.access.rules.entries import (
     key_id_of,
     parse_grant_entry_name,
 )
-from dynamo.features.backup.permissions.history import TRACKED, rebind_entry_name
+from dynamo.features.backup.permissions.entry_names import TRACKED, rebind_entry_name
 from dynamo.features.backup.permissions.settings import DOCUMENTS, read_settings
 from dynamo.features.backup.permissions.stored import (
     PUBLIC,
@@ -53,7 +53,6 @@ from dynamo.kernel.model.formats.entries import (
     bucket_id_of_permission,
 )
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.kernel.wire.protocol import IDENTITY_POLICIES, ISSUERS
 
 
 def read_permissions(
@@ -164,18 +163,13 @@ class PermissionChangeApplier:
 
     def _check_key(self, entry: EntryState) -> None:
         try:
-            key = decode_key(entry.content)
+            decode_key(entry.content)
         except msgspec.MsgspecError as error:
             raise BadRequest("bad_body", f"An access key is not valid: {error}.") from None
-        if key.policy and not entry.is_deleted:
-            self.buckets.require_protocol_version(
-                IDENTITY_POLICIES, "Identity policies need release 0.5"
-            )
 
     def _check_trust(self, entry: EntryState) -> None:
         if entry.is_deleted:
             return
-        self.buckets.require_protocol_version(ISSUERS, "Issuers need release 0.6")
         try:
             (decode_issuer if entry.name.startswith(ISSUER_PREFIX) else decode_rule)(entry.content)
         except msgspec.MsgspecError as error:

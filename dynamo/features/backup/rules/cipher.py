@@ -20,17 +20,11 @@ from msgspec.structs import replace
 
 FIRST_FORMAT = 1
 SEGMENTED_FORMAT = 2
-"""The format of a backup with revocation segments, which older releases would ignore and prune."""
-
-SEGMENTS_NOTE = (
-    "Backups of this cluster need the command of release 0.7.0 or later, because it has deleted "
-    "over 1,024 keys, grants or buckets. After a rollback, keep that command for `dynamo backup`, "
-    "or start a backup in a new directory."
-)
+"""The format of a backup with revocation segments, which a reader of format 1 would prune."""
 
 FORMAT = SEGMENTED_FORMAT
-"""The newest on-disk format version. Add one for changes that older releases would misread. Every
-release reads all earlier formats."""
+"""The newest on-disk format version. Add one for changes that its readers would misread. All
+earlier formats stay readable."""
 
 SCRYPT_COST = 17
 """log2 of scrypt's N for new backups. This uses 128 MiB, the OWASP minimum."""

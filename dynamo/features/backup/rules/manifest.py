@@ -177,7 +177,7 @@ class Catalog(msgspec.Struct, frozen=True):
     new cluster has a different cluster secret."""
 
     permissions: Permissions | None = None
-    """Revocations and permission timestamps. Release 0.4 neither writes nor reads them."""
+    """Revocations and permission timestamps. Only a saved catalog can lack them."""
 
     segments: tuple[RevocationSegment, ...] = ()
     """The revocations that `permissions` omits, if a cluster has many. Needs format 2."""

@@ -26,7 +26,7 @@ SEGMENT_BYTES = 64 * 1024 * 1024
 """Large files are restored in segments of this size, so that the transfer is resumable."""
 
 SMALL_CHUNK_BYTES = 1024 * 1024
-"""The only chunk size of releases before 0.10.0."""
+"""The chunk size of a file without `has_large_chunks`."""
 
 SEGMENTS_MAX = 10_000
 HUGE_SEGMENT_BYTES = 256 * 1024 * 1024
@@ -105,10 +105,10 @@ class ContentWanted(OfBucket, frozen=True):
 
 
 class EntriesToRestore(msgspec.Struct, frozen=True):
-    """Restore access keys, grants, webhooks or remotes, or change permissions.
+    """Restore webhooks or remotes, or change access keys and permissions.
 
     The response has an `Outcome` for each item of `entries`, `changes` and `logouts`, and for
-    `former_token`. Release 0.4 reads only the first three fields.
+    `former_token`.
     """
 
     entries: Annotated[tuple[SavedEntry, ...], msgspec.Meta(max_length=ENTRIES_MAX)] = ()
@@ -123,7 +123,7 @@ class EntriesToRestore(msgspec.Struct, frozen=True):
     """The source cluster's id and newest snapshot time, recorded to detect outdated backups."""
 
     logouts: Annotated[tuple[_Logout, ...], msgspec.Meta(max_length=ENTRIES_MAX)] = ()
-    """Items of `Permissions.logouts`. Releases before 0.7 ignore them."""
+    """Items of `Permissions.logouts`."""
 
 
 class BucketToRestore(msgspec.Struct, frozen=True):
@@ -176,8 +176,8 @@ class SegmentUpload(msgspec.Struct, frozen=True):
 
     id: str
     numbers: list[int]
-    takes_huge_files: bool = False
-    """True if all nodes can store a file that needs large chunks."""
+    takes_huge_files: bool = True
+    """Always true. A command may require it before it sends a file that needs large chunks."""
 
 
 class SegmentToStore(OfBucket, frozen=True):
@@ -187,7 +187,7 @@ class SegmentToStore(OfBucket, frozen=True):
     upload_id: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{44}$")]
     number: Annotated[int, msgspec.Meta(ge=1, le=SEGMENTS_MAX)]
     file_bytes: Count = 0
-    """The size of the whole file. Releases before 0.10.0 neither send nor read this or the next."""
+    """The size of the whole file."""
 
     has_large_chunks: bool = False
     """True if the saved file has large chunks. Equal chunks need no space beside a damaged copy."""

@@ -15,6 +15,7 @@ from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.login import FILE_BYTES_MAX, read_ca
 from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.features.access.commands.key_lookup import Json, fetch_keys
+from dynamo.features.old_formats.subjects import is_subject_with_name
 from dynamo.text.decoding import decode_text
 from dynamo.text.phrases import (
     MISSING,
@@ -83,7 +84,7 @@ def add(session: Session, name: str, url: str, ca: str | None, **options: Any) -
     client = session.client()
     issuers = fetch_issuers(client)
     response = client.request("PUT", f"/v1/issuers/{quote_segment(name)}", body=body)
-    was_limited = any(issuer["name"] == name and issuer.get("max_session") for issuer in issuers)
+    was_limited = any(issuer["name"] == name and issuer["max_session"] for issuer in issuers)
     if was_limited and "max_session" not in body:
         warn("Its sessions are no longer shortened. To keep that, repeat this with --max-session.")
     message = f"To grant access, run:  dynamo key trust KEY --issuer {name} --claim sub=SUBJECT"
@@ -181,15 +182,14 @@ def _warn_of_unknown_subject(client: NodeClient, name: str, subject: str) -> Non
     except Failure as failure:
         warn(f"It is unknown whether {subject!r} has ever logged in. {failure.message} {advice}")
         return
-    # Release 0.6.0 recorded the users of the console as NAME (SUBJECT).
     subjects = {entry.get("subject", "") for entry in page["entries"]}
-    if any(text == subject or text.endswith(f" ({subject})") for text in subjects):
+    if any(text == subject or is_subject_with_name(text, subject) for text in subjects):
         return
-    if losses := [*page["silent"], *page.get("gaps", ())]:
+    if losses := [*page["silent"], *page["gaps"]]:
         nodes = render_names(sorted({loss["node"] for loss in losses}))
         warn(
             f"It is unknown whether {subject!r} has ever logged in, because the audit entries of "
-            f"{nodes} are missing. The logout holds on all nodes. {advice}"
+            f"{nodes} are missing. The logout holds in any case. {advice}"
         )
         return
     warn(

@@ -32,12 +32,12 @@ def _read_claims(ctx: click.Context, param: click.Parameter, texts: list[str]) -
 def _find_mistakes(claims: dict[str, str], key: Json | None) -> Iterator[str]:
     if all(name in ("aud", "azp", "iss") or not claims[name].strip("*") for name in claims):
         yield "This rule matches every user of the issuer. To select some, test groups or sub."
-    if key is None or not key.get("policy"):
+    if key is None or not key["policy"]:
         return
     policy = "".join(key["policy"]["documents"].values()).lower()
     if variable := re.search(r"\$\{aws:user(id|name)\}", policy):
         yield f"In the key's policy, {variable[0]} is the same for all users. Use ${{jwt:sub}}."
-    yield from map(escape_control_chars, key["policy"].get("warnings", ()))
+    yield from map(escape_control_chars, key["policy"]["warnings"])
 
 
 @click.command()

@@ -16,16 +16,12 @@ from dynamo.features.access.rules.people import DIGEST_BYTES, TOKEN_GROUPS, dige
 _SMALL_CLAIM_CHARS = 256
 """Smaller claims keep their text, which variables need."""
 
-_PACKED_EXCESS_BYTES = 240
-"""Tokens of release 0.7.0 had about this much more room. Larger claims are not packed, because
-digests also work after a rollback."""
-
 _COUNT_MAX = 0x1F
 _PACKED_VALUE = re.compile(r"([\x00-\x1f]+)([^\x00-\x1f]*)")
 
 
 class LoginFacts(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
-    """How a person has logged in. Empty in the tokens of `AssumeRole` and of release 0.6.0."""
+    """How a person has logged in. Empty if a token has none, as those of `AssumeRole`."""
 
     client: str = ""
     """One of `Issuer.clients`."""
@@ -37,22 +33,19 @@ class LoginFacts(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     display_name: str = ""
     claims: dict[str, tuple[str, ...]] = {}
     digests: dict[str, bytes] = {}
-    """See `Person.digests`. To release 0.7.0, these claims are unknown."""
+    """See `Person.digests`."""
 
     packed_claims: dict[str, str] = {}
-    """See `_pack_values`. To releases before 0.9.0, these claims are unknown."""
+    """See `_pack_values`."""
 
 
 _decoder = msgspec.msgpack.Decoder(LoginFacts)
 
 
-def encode_facts(facts: LoginFacts, salt: str, bytes_max: int, *, may_pack: bool) -> bytes:
+def encode_facts(facts: LoginFacts, salt: str, bytes_max: int) -> bytes:
     """Keep as much of the claims as fits. The result is longer only if it has no claim."""
-    # The groups that UserInfo adds must not displace those of the token.
-    excess_bytes = bytes_max if TOKEN_GROUPS in facts.claims else _PACKED_EXCESS_BYTES
-    packable_bytes = bytes_max + excess_bytes if may_pack else 0
     for kept_facts in _shorten_claims(facts, salt):
-        data = _compress_facts(kept_facts, bytes_max, packable_bytes)
+        data = _compress_facts(kept_facts, bytes_max)
         if len(data) <= bytes_max:
             break
     # The last step may have made room for the text that an earlier one gave up.
@@ -63,7 +56,7 @@ def encode_facts(facts: LoginFacts, salt: str, bytes_max: int, *, may_pack: bool
                 claims={**kept_facts.claims, name: facts.claims[name]},
                 digests={key: value for key, value in kept_facts.digests.items() if key != name},
             )
-            longer_data = _compress_facts(longer_facts, bytes_max, packable_bytes)
+            longer_data = _compress_facts(longer_facts, bytes_max)
             if len(longer_data) <= bytes_max:
                 kept_facts = longer_facts
                 data = longer_data
@@ -101,17 +94,16 @@ def _sort_by_size(facts: LoginFacts) -> list[str]:
     return sorted(facts.claims, key=lambda name: sum(map(len, facts.claims[name])))
 
 
-def _compress_facts(facts: LoginFacts, bytes_max: int, packable_bytes: int) -> bytes:
-    """Compress without loss. Prefer the forms that earlier releases can read."""
+def _compress_facts(facts: LoginFacts, bytes_max: int) -> bytes:
+    """Compress without loss. Use the cheapest method whose result fits."""
     data = zlib.compress(msgspec.msgpack.encode(facts))
     if not (facts.claims and bytes_max < len(data) < 2 * bytes_max):
         return data
-    may_pack = len(data) <= packable_bytes
     name = _sort_by_size(facts)[-1]
     claims = dict(facts.claims)
     values = tuple(sorted(claims.pop(name)))
     data = _compress_tightly(replace(facts, claims={**claims, name: values}), values)
-    if len(data) <= bytes_max or not may_pack:
+    if len(data) <= bytes_max:
         return data
     text = "".join(_pack_values(values))
     if tuple(_unpack_values(text)) != values:  # A value has control characters.

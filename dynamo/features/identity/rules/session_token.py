@@ -4,15 +4,13 @@ A session token is compressed MessagePack, encrypted under a key that is derived
 and the session's random ID. The session's secret also depends on its parent's secret, so neither
 the sealing key nor the parent's secret is enough to forge a session.
 
-`LoginFacts` follow the compressed stream, where release 0.6.0 ignores them. So sessions stay valid
-on its nodes during an upgrade, and after a rollback.
+`LoginFacts` follow the compressed stream, if the token has any.
 """
 
 from __future__ import annotations
 
 import base64
 import hmac
-import re
 import zlib
 
 import msgspec
@@ -22,6 +20,7 @@ from msgspec.structs import replace
 
 from dynamo.features.access.rules.operation import StsSession
 from dynamo.features.identity.rules.login_facts import LoginFacts, decode_facts, encode_facts
+from dynamo.features.old_formats.subjects import strip_display_name
 
 TOKEN_CHARS = 4096
 """Claims are shortened to fit this size. Some clients, such as HDF5, accept no more."""
@@ -60,19 +59,18 @@ def seal_token(
     content: TokenContent,
     facts: LoginFacts | None,
     *,
-    may_pack: bool = False,
     needs_claims: bool = False,
 ) -> str:
     """Shorten the claims to fit `TOKEN_CHARS`, or `TOKEN_CHARS_MAX` if that is impossible.
 
-    `may_pack` says that all members read `LoginFacts.packed_claims`. With `needs_claims`, the
-    larger size also applies if a session policy would displace even small claims.
+    With `needs_claims`, the larger size also applies if a session policy would displace even small
+    claims.
     """
     plaintext = zlib.compress(msgspec.msgpack.encode(content))
     if facts is not None:
         for chars_max in (TOKEN_CHARS, TOKEN_CHARS_MAX):
             free_bytes = chars_max * 3 // 4 - _TAG_BYTES - len(plaintext)
-            data = encode_facts(facts, content.session.id, free_bytes, may_pack=may_pack)
+            data = encode_facts(facts, content.session.id, free_bytes)
             has_displaced_claims = (
                 needs_claims
                 and free_bytes < _USUAL_FACTS_BYTES
@@ -104,12 +102,11 @@ def open_token(
 
 
 def _correct_subject(content: TokenContent) -> TokenContent:
-    """Release 0.6.0 gave the users of the console the subject `NAME (SUBJECT)`."""
+    """Remove the display name from the subject of a console session without `LoginFacts`."""
     session = content.session
-    match = re.fullmatch(r".* \((.+)\)", session.subject, re.DOTALL)
-    if match is None or session.name != "console":
+    if session.name != "console":
         return content
-    return replace(content, session=replace(session, subject=match[1]))
+    return replace(content, session=replace(session, subject=strip_display_name(session.subject)))
 
 
 def make_cipher(sealing_key: bytes, session_id: str) -> ChaCha20Poly1305:

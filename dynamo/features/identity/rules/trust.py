@@ -20,7 +20,6 @@ from dynamo.kernel.model.formats.entries import ADMIN, ISSUER_PREFIX, TRUST_PREF
 
 IDENTITY_PREFIXES = (ISSUER_PREFIX, TRUST_PREFIX)
 LOGOUT_PREFIX = ADMIN + "/logout/"
-"""Release 0.6.0 neither saves nor restores entries with this prefix."""
 
 LOGOUTS_MAX = 20_000
 """Maximum logout entries. A logout has one for the provider, and one for each of its names."""
@@ -66,7 +65,7 @@ class Issuer(msgspec.Struct, frozen=True, array_like=True):
     those of a withdrawn audience stay ended when it is added again."""
 
     is_strict: bool = False
-    """False exempts the issuer from the checks that release 0.6.0 lacked."""
+    """False exempts the issuer from the checks of `iss`, `azp` and `email_verified`."""
 
     @property
     def provider(self) -> tuple[str, ...]:
@@ -78,10 +77,6 @@ class Issuer(msgspec.Struct, frozen=True, array_like=True):
         """The accepted audiences, each with the way to log in for which it is accepted."""
         console = [name_client(self.client_id, is_console=True)] if self.client_id else []
         return console + [name_client(audience, is_console=False) for audience in self.audiences]
-
-    @property
-    def needs_release_0_7(self) -> bool:
-        return bool(self.internal_url or self.session_s_max)
 
     def find_admission(self, client: str) -> str | None:
         return self.admissions.get(client, "") if client in self.clients else None

@@ -32,9 +32,7 @@ class TargetClient:
         return bool(self.node.request("GET", "/v1/access").json()["access"] == "open")
 
     def list_buckets(self) -> dict[str, TargetBucket]:
-        response = self.node.request("GET", _PATH + "buckets", accept=(404,))
-        if response.status == 404:
-            raise Failure("A migration needs release 0.13 or later on all nodes.")
+        response = self.node.request("GET", _PATH + "buckets")
         return {b.name: b for b in msgspec.msgpack.decode(response.body, type=list[TargetBucket])}
 
 

@@ -125,7 +125,7 @@ def add(
             " Files deleted earlier remain on the target until you run `dynamo mirror verify "
             "--repair`."
         )
-    if new_mirror.get("limits"):
+    if new_mirror["limits"]:
         message += f" {escape_control_chars(' '.join(new_mirror['limits']))}"
     elif new_mirror["loses_versions"]:
         message += " The target bucket is unversioned, so only current versions are copied."
@@ -135,9 +135,7 @@ def add(
 
 
 def _format_delete_policy(mirror: Json) -> str:
-    return (
-        "copied" if mirror["deletes"] else "only markers" if mirror.get("markers") else "not copied"
-    )
+    return "copied" if mirror["deletes"] else "only markers" if mirror["markers"] else "not copied"
 
 
 def _add_remote(client: NodeClient, remote: Json, only_for: str) -> str:
@@ -395,11 +393,11 @@ def _format_command(name: str, mirror: Json, *options: str) -> str:
 
 def _sample_differences(client: NodeClient, mirror: Json) -> list[Json]:
     """Compare the first page of the source and target listings, and return the differences."""
-    # Release 0.3 returns 400, and a key without read permission gets 403.
+    # A key without read permission gets 403.
     path = f"{mirror_path(mirror)}/verify"
     body = {"depth": "listing"}
     return list(
-        client.request("POST", path, body=body, accept=(400, 403)).json().get("differences", ())
+        client.request("POST", path, body=body, accept=(403,)).json().get("differences", ())
     )
 
 

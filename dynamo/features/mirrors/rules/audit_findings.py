@@ -31,7 +31,7 @@ class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
 
     foreign_after_ms: int | None = None
     """Time, by the target's clock, since which this mirror's copies identify their source bucket.
-    None while the cluster has release 0.3 members, which do not write that id."""
+    None until a sender has recorded it."""
 
     makes_offers: bool = False
     """True if the native protocol, not plain S3, has been used since `foreign_after_ms`."""

@@ -91,7 +91,7 @@ class MirrorRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The target bucket's unique id, or "" if unknown. A change triggers a full scan."""
 
     deletes_since_ms: int = 0
-    """When the current delete policy took effect, or 0 for a rule created by release 0.3."""
+    """When the current delete policy took effect, or 0 if the rule does not record that."""
 
     resumed_ms: int = 0
     """When an operator last requested a rescan."""

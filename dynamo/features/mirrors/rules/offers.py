@@ -53,8 +53,8 @@ class Greeting(msgspec.Struct, frozen=True, kw_only=True):
     has_mirrors: bool
     """True if the target bucket has mirrors too, so changes may replicate back."""
 
-    now_ms: int = 0
-    """The target's current time. Release 0.3 targets omit it, and lack overwrite protection."""
+    now_ms: int
+    """The target's current time."""
 
 
 class Offer(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -131,7 +131,7 @@ class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
     """True if the receiver's tags or object locks differ from the offered ones."""
 
     has_mirrors: bool | None = None
-    """Whether the target bucket has mirrors of its own. None if it runs release 0.3."""
+    """Whether the target bucket has mirrors of its own. None if the offer is refused."""
 
     upload_id: str = ""
     lacking: tuple[int, ...] = ()
