@@ -10,6 +10,8 @@ import pytest
 
 from dynamo.features.backup.rules import protocol as backup_protocol
 from dynamo.features.migration.engine import transfer
+from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
+from dynamo.kernel.wire.protocol import OLDEST
 from dynamo.text.timestamps import timestamp
 from tests.features.migration.fake_minio import START_MS, VERSIONING, Reply, error
 from tests.features.migration.stage import Migration
@@ -343,3 +345,13 @@ def test_runs_between_random_writes_and_node_failures_converge(seed):
         site.restart(absent)
         migration.assert_equal()
     assert migration.counts("--finish") == {}
+
+
+def test_a_migration_waits_for_a_member_that_may_accept_the_writes_of_clients(plain, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(ProtocolVersionTracker, "all_support", lambda _, version: version < OLDEST)
+        patch.setattr(ProtocolVersionTracker, "members_before", lambda _, version: ["n2"])
+        assert "Upgrade and start n2." in plain.run(status=1)
+    assert plain.site.call("GET /box").status == 404
+    plain.run()
+    assert plain.site.call("GET /box").status == 200

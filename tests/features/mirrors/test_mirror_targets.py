@@ -5,9 +5,11 @@ from __future__ import annotations
 import re
 from urllib.parse import quote
 
+import msgspec
 import pytest
 
-from dynamo.features.mirrors import replicator
+from dynamo.features.mirrors import replicator, s3_operations
+from dynamo.features.mirrors.receive_from_cluster import make_handshake
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient
 from tests.support.sites import make_sites, settle
@@ -150,3 +152,24 @@ def test_folder_object_is_mirrored_to_a_provider_with_implicit_folders(sites, ha
     settle(here)
     assert there.history() == [("dir/file", "null")]
     assert here.verify(mirror) == {}
+
+
+def test_a_cluster_whose_handshake_lacks_its_time_is_reported_and_not_changed(monkeypatch):
+    def greet_without_time(*arguments, **options):
+        fields = msgspec.structs.asdict(make_handshake(*arguments, **options))
+        return {name: value for name, value in fields.items() if name != "now_ms"}
+
+    here, there = make_sites(1, 1)
+    here.put("old", b"old")
+    here.mirror_to(there, deletes=True)
+    settle(here)
+    with monkeypatch.context() as patch:
+        patch.setattr(s3_operations, "make_handshake", greet_without_time)
+        here.restart()
+        here.cluster.pass_time(10)
+        here.ask("DELETE", "/box/old")
+        here.put("new", b"new")
+        assert "upgrade it" in refused(here)[1]
+        assert there.contents() == {"old": b"old"}
+    settle(here)
+    assert there.contents() == {"new": b"new"}
