@@ -86,14 +86,6 @@ def test_audit_warns_of_permanent_gaps_and_succeeds(store: ScriptedNode) -> None
     assert result.exit_code == as_json.exit_code == 0
 
 
-def test_audit_claims_nothing_for_a_node_of_an_older_release(store: ScriptedNode) -> None:
-    old_page = {"entries": [DELETE], "next": None, "silent": [], "dropped": []}
-    store.prepare("GET /v1/audit", Reply(200, old_page))
-    result = run_command("audit", url=store.url)
-    assert result.stderr.startswith("It is unknown when the logs begin")
-    assert result.exit_code == 0
-
-
 @pytest.mark.parametrize(
     ("since", "until", "warning"),
     [

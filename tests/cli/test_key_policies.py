@@ -11,7 +11,7 @@ from click.testing import Result
 
 from dynamo.features.access.commands.minio_export import list_keys
 from tests.features.access.policies import allow, deny, document, write_export
-from tests.support.scripted_node import Reply, ScriptedNode, run_command
+from tests.support.scripted_node import ScriptedNode, run_command
 
 READ = allow("GetObject", "later/*")
 
@@ -78,20 +78,6 @@ def test_a_repeated_import_keeps_what_was_changed_here(store: ScriptedNode) -> N
     assert stored(store) == before
     for text in ("revoked here", "rotated: Its secret", "emptied: Its policy", "ann: Its policy"):
         assert text in again.stderr
-
-
-def test_an_import_refuses_a_node_that_would_undo_a_restriction(store: ScriptedNode) -> None:
-    export = export_of(READ, job={})
-    run_import(store, export)
-    restriction = json.dumps(document(deny("*", "*")))
-    key(store, "policy", "ann", "-", "--service-accounts", input=restriction)
-    assert outcomes(run_import(store, export))["job"] == "unchanged"
-    old_keys = list(stored(store).values())
-    for each in old_keys:
-        del each["service_account"]
-    store.prepare("GET /v1/keys", Reply(200, {"keys": old_keys}))
-    result = run_import(store, export)
-    assert (result.exit_code, "set here for job" in result.stderr) == (1, True)
 
 
 def test_an_import_names_what_it_rejects(store: ScriptedNode) -> None:

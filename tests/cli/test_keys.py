@@ -20,7 +20,9 @@ MADE = {"id": "DK1", "secret": "s3cret", "name": "backup"}
 
 def key(name: str, key_id: str, **changes: Any) -> dict[str, Any]:
     told: dict[str, Any] = {"id": key_id, "name": name, "expires": None, "rights": []}
-    return {**told, "create_buckets": False, **changes}
+    told |= {"in_all_buckets": [], "policy": None, "disabled": False, "service_account": None}
+    last_use = {"status": "never", "hour": None, "unused_since": None}
+    return {**told, "create_buckets": False, "last_use": last_use, **changes}
 
 
 def bodies(store: ScriptedNode, method: str, start: str) -> list[tuple[str, Any]]:
@@ -116,10 +118,10 @@ def test_keys_are_listed_with_their_permissions(store: ScriptedNode) -> None:
         {"bucket": "logs", "right": "write", "prefix": "web/"},
     ]
     keys = [key("web", "DK2", rights=rights, create_buckets=True), key("old", "DK3")]
-    store.prepare("GET /v1/keys", Reply(200, {"keys": keys}))
+    store.prepare("GET /v1/keys", Reply(200, {"keys": keys, "silent": []}))
     lines = run_command("key", "list", url=store.url).stdout.splitlines()
     assert lines[1].split("  ")[-1] == "owner photos/, write logs/web/, create buckets"
-    assert lines[2].split() == ["old", "DK3", "never", "none"]
+    assert lines[2].split() == ["old", "DK3", "never", "never", "none"]
 
 
 def test_keys_are_listed_with_what_is_proven_about_their_last_use(store: ScriptedNode) -> None:

@@ -17,11 +17,10 @@ from dynamo.features.access.commands.key_import import import_key
 from dynamo.features.access.commands.minio_export import make_root_key
 from dynamo.features.access.rules.entries import KeyPolicy, ServiceAccount, StoredKey
 from dynamo.features.access.rules.identity_policy import evaluate_key_policy
-from dynamo.features.access.rules.service_accounts import read_service_account
 from dynamo.features.access.rules.statements import PolicyRequest
 from tests.cli.test_key_policies import export_of, key, outcomes, run_import, stored
 from tests.features.access.policies import allow, deny, document
-from tests.support.scripted_node import FakeTime, Reply, ScriptedNode, problem, run_command
+from tests.support.scripted_node import FakeTime, ScriptedNode, run_command
 
 NAMES = "7QK2 (laptop), narrow"
 OWN_FOLDER = document(allow("*", "photos/${aws:username}/*"))
@@ -71,21 +70,11 @@ def test_an_account_keeps_its_user_without_the_imported_policy(store: ScriptedNo
     assert stored(store)["7QK2"]["service_account"] == {"user": "ann", "name": "laptop"}
 
 
-def test_keys_and_nodes_of_earlier_releases_reveal_the_user() -> None:
+def test_a_stored_key_without_an_account_reveals_the_user_in_its_policy() -> None:
     fields = ["job", b"", None, False, "", b"", 0, KeyPolicy((), "", "ann"), False, b"secret"]
     old_key = msgspec.msgpack.decode(msgspec.msgpack.encode(fields), type=StoredKey)
     assert old_key.find_service_account("job") == ServiceAccount("ann")
     assert old_key.find_service_account("ann") is None
-    listed_key = {"id": "job", "policy": {"minio_user": "ann"}}
-    assert read_service_account(listed_key) == ServiceAccount("ann")
-
-
-def test_an_earlier_release_imports_an_account_without_its_name(store: ScriptedNode) -> None:
-    created = Reply(200, {"outcome": "created", "kept": []})
-    store.prepare("PUT /v1/keys/job/import", problem(400, "bad_body", "Unknown field."), created)
-    assert outcomes(run_import(store, export_of(job={"name": "laptop"})))["job"] == "created"
-    requests = store.requests("PUT", "/v1/keys/job/import")
-    assert [b"account_name" in request.body for request in requests] == [True, False]
 
 
 def test_yes_revokes_only_the_user_and_the_advice_works(store: ScriptedNode, export: Any) -> None:

@@ -32,7 +32,8 @@ def test_webhooks_are_added_listed_and_removed(store: ScriptedNode) -> None:
 
 def state(step: int, **more: Any) -> Reply:
     told: Any = {"step": step, "waits_for": {}, "without": [], "configured": [], "next_ca": None}
-    return Reply(200, told | more)
+    exclusion = {"is_withheld": False, "evicted": [], "has_own_ca": False, "requires_proof": False}
+    return Reply(200, told | exclusion | more)
 
 
 def test_secret_rotation_reports_blockers_and_remaining_steps(

@@ -93,9 +93,8 @@ class Model:
                 self.buckets[name] = preview_change(name, self.buckets[name], body).state
             case "POST", "keys":
                 policy = body["policy"] and {"minio_user": None, "documents": {"": body["policy"]}}
-                self.keys.setdefault(
-                    body["id"], {**body, "rights": [], "disabled": False, "policy": policy}
-                )
+                defaults = {"rights": [], "disabled": False, "service_account": None}
+                self.keys.setdefault(body["id"], {**body, **defaults, "policy": policy})
             case method, "keys", key, "policy":
                 policy = {"minio_user": None, "documents": {"": json.dumps(body)}}
                 self.keys[key]["policy"] = policy if method == "PUT" else None

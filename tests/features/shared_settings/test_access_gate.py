@@ -15,6 +15,7 @@ from dynamo.features.shared_settings.new_node import POLL_S, RETRY_S, WAIT_S, Un
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
+from dynamo.kernel.wire.protocol import SPEAKS
 from dynamo.runtime.worker_threads import run_inline
 from tests.support.disk import now
 from tests.support.logs import hearing
@@ -127,11 +128,11 @@ def test_keys_from_members_that_are_down_close_the_node(node, field):
     assert node.describe() == "closed"
 
 
-def test_a_refused_member_closes_the_node_until_another_reports(node, monkeypatch):
+def test_a_refused_member_closes_the_node_until_another_reports(node):
     node.view.add_peer("n2")
     node.view.mark_down("n2")
     assert node.describe() == "open for now"
-    monkeypatch.setattr(node.view.protocol, "is_refused", lambda name: name == "n2")
+    node.view.protocol.older["n2"] = SPEAKS[0] - 1
     node.start()
     assert node.describe() == "closed"
     node.meet("n3", "open")
