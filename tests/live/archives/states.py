@@ -29,6 +29,7 @@ PORTS = range(19430, 19439)
 """The stores contain addresses, so these ports are fixed."""
 S3_PORT = PORTS[-1]
 BUCKETS = {"strict": STRICT, "sloppy": {}}
+EARLY = ("n1", "n2")
 LATE = "n3"
 
 
@@ -38,8 +39,6 @@ class State:
     RELEASES: ClassVar[tuple[str, ...]]
     """The oldest release that has the state, those that changed how it is stored, and 0.12.0."""
     NAMES: ClassVar[tuple[str, ...]] = ("n1", "n2", "n3")
-    EARLY: ClassVar[tuple[str, ...]] = ("n1", "n2")
-    """The nodes that start before n3."""
     SETTINGS: ClassVar[dict[str, Any]] = {}
 
     def __init__(self, release: Release, folder: Path, manifest: Manifest) -> None:
@@ -69,7 +68,7 @@ class State:
         raise NotImplementedError
 
     async def check_without_late_node(self) -> None:
-        await self.check_files(self.EARLY)
+        await self.check_files(EARLY)
 
     @asynccontextmanager
     async def reserved(self) -> AsyncIterator[None]:
@@ -91,7 +90,7 @@ class State:
 
     async def open(self) -> None:
         continue_clocks(self.cluster.nodes.values(), self.manifest)
-        await self.start(*self.EARLY)
+        await self.start(*EARLY)
         await self.check_without_late_node()
         await self.add_files("upgraded")
         self.cluster[LATE].start()
@@ -99,7 +98,7 @@ class State:
         await self.store.wait_for_members()
         await self.cluster.no_hints()
         await self.check_files(self.NAMES)
-        await until(self._are_replicas_equal, "each replica has its files, and no deleted one")
+        await until(self._is_settled, "all replicas are accounted for")
 
     def configure(self, names: Iterable[str]) -> None:
         """Make these nodes each other's seeds."""
@@ -191,37 +190,50 @@ class State:
                 listed |= {f"{base}/{entry['key']}" for entry in page["objects"]}
             assert listed == {path for path, size in files.items() if size is not None}
 
-    async def _are_replicas_equal(self) -> bool:
+    async def _is_settled(self) -> bool:
         return (await self.store.administer("GET", "/v1/redundancy"))["settled"]
 
 
 class RingChange(State):
-    """n4 is joining, and the change waits for n3."""
+    """n4 is joining, and waits for the files of which n3 has the only replica."""
 
     RELEASES = ("first", "0.1.0", "0.4.0", "0.7.0", "0.8.0", "0.12.0")
     NAMES = ("n1", "n2", "n3", "n4")
-    EARLY = ("n1", "n2", "n4")
+    SETTINGS: ClassVar = {"cluster": {"partitions": 16}}
+    SOLE_REPLICAS = tuple(f"/v1/buckets/one/objects/{number}" for number in range(48))
 
     async def arrange(self) -> None:
-        async def is_changing(*names: str) -> bool:
-            return all([(await self.describe(name))["change"] for name in names])
-
         await self.found("n1", "n2", "n3")
+        await self.store.require("PUT", "/v1/buckets/one", {"n": 1, "quorum": "strict"})
+        for path in self.SOLE_REPLICAS:
+            await self.store.require("PUT", path, path.encode())
         for label in ("kept", "missed"):
             await self.add_files(label, query="?w=3")
         await self.keep_context("kept")
-        self.configure(self.NAMES)
-        self.cluster["n4"].start()
-        # A change does not begin while a member is down.
-        await until(partial(is_changing, "n1"), "n4 is joining", pause=0.01)
-        self.cluster[LATE].kill()
         await self.leave_hints()
-        await until(partial(is_changing, *self.EARLY), "the change waits for n3")
+        self.configure(self.NAMES)
+        await self._start_joiner()
+        await self.add_files("changing")
+        assert await self._is_changing()
+
+    async def check_without_late_node(self) -> None:
+        await self._start_joiner()
+        await super().check_without_late_node()
+        assert await self._is_changing()
 
     async def complete(self) -> None:
         await self.cluster.together()
         await self.cluster.steady()
+        for path in self.SOLE_REPLICAS:
+            assert (await self.store.require("GET", path)).body == path.encode()
         await self.use_contexts()
+
+    async def _start_joiner(self) -> None:
+        self.cluster["n4"].start()
+        await until(self._is_changing, "n4 is joining")
+
+    async def _is_changing(self) -> bool:
+        return all([(await self.describe(name))["change"] for name in (*EARLY, "n4")])
 
 
 class Eviction(State):
@@ -248,7 +260,7 @@ class Eviction(State):
         await until(are_purged, "the tombstones are purged")
         await self.add_files("evicted")
         await self.leave_hints()
-        await self.wait_for(self.EARLY, evicted=["n4"], change=None)
+        await self.wait_for(EARLY, evicted=["n4"], change=None)
 
     async def complete(self) -> None:
         await self.cluster.together("n1", "n2", "n3")
