@@ -24,7 +24,6 @@ from dynamo.errors import (
     NoSuchBucket,
     NotReady,
     QuorumNotMet,
-    UnsupportedFeature,
 )
 from dynamo.kernel.coordinator.buckets.bucket_ballots import BucketBallotRunner, DeriveState
 from dynamo.kernel.coordinator.buckets.bucket_consensus import BucketConsensus
@@ -34,7 +33,6 @@ from dynamo.kernel.coordinator.migration_guard import require_writer
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.coordinator.requests import Attempt, never_disconnects, reject_replaced_retry
 from dynamo.kernel.events import Notify, bucket_deleted, bucket_made, bucket_purged
-from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model import retention
 from dynamo.kernel.model.bucket import (
@@ -116,15 +114,6 @@ class BucketCoordinator:
         """Raise `NoSuchBucket` if the local table shows that this bucket has since been deleted."""
         if self.table.get(bucket.name).deleted_generations >= bucket.generation:
             raise NoSuchBucket(bucket.name)
-
-    def require_protocol_version(self, version: int, message_start: str) -> None:
-        """Raise `UnsupportedFeature` unless all members support protocol `version`.
-
-        `message_start` begins the error message, as in "Mirrors need release 0.3".
-        """
-        if older_members := self.view.protocol.members_before(version):
-            hosts = ", ".join(hosts_of(older_members))
-            raise UnsupportedFeature(f"{message_start} or later on all nodes. Upgrade {hosts}.")
 
     async def read_latest(self, name: str) -> Bucket:
         """Read a bucket's metadata from a majority, even if it is deleted. Raises
