@@ -145,8 +145,6 @@ class BucketTable:
         ),
         takes_self=True,
     )
-    _sequential_digest: tuple[int | None, str] = (None, "")
-    """The digest for older releases, and the sum of digests for which it is valid."""
 
     @property
     def is_indexed(self) -> bool:
@@ -229,18 +227,13 @@ class BucketTable:
         for watcher in self._entry_watchers:
             watcher(state)
 
-    def digest(self, *, for_older_release: bool = False) -> str:
-        """Return a hash of all states. That for a release before 0.7.0 costs a full scan."""
-        if not for_older_release:
-            return digests.format_sum_digest(self._loader.digest_sum)
-        if self._sequential_digest[0] != self._loader.digest_sum:
-            digest = digests.compute_legacy_digest(self.engine.view(), self.states)
-            self._sequential_digest = (self._loader.digest_sum, digest)
-        return self._sequential_digest[1]
+    def digest(self) -> str:
+        """Return a hash of all states."""
+        return digests.format_sum_digest(self._loader.digest_sum)
 
     def has_digest(self, digest: str) -> bool:
-        """Return True if a member of any release that sent this digest has the same states."""
-        return digest == self.digest(for_older_release=not digests.is_sum_digest(digest))
+        """Return True if the member that sent this digest has the same states."""
+        return digest == self.digest()
 
     def get(self, name: str) -> Bucket:
         """Return the state of a bucket. An unknown bucket has generation 0."""

@@ -48,12 +48,13 @@ def random_changes(rng: Random, count: int) -> list[Bucket]:
     return sorted(history, key=lambda state: (state.last_stamp >> 40) + rng.uniform(0, 8))
 
 
-def digest_as_release_0_6(states) -> str:
-    hasher = hashlib.blake2b(digest_size=8)
-    for state in sorted(states, key=lambda state: state.name):
+def digest_on_the_wire(states) -> str:
+    total = 0
+    for state in states:
         common = FORMAT + msgspec.msgpack.encode(msgspec.structs.astuple(state)[:9])
-        hasher.update(BUCKET.encode(state) if state.retains_deleted_data else common)
-    return hasher.hexdigest()
+        encoded = BUCKET.encode(state) if state.retains_deleted_data else common
+        total += int.from_bytes(hashlib.blake2b(encoded, digest_size=8).digest())
+    return f"#{total % 2**64 >> 4:015x}"
 
 
 def index_rows(table) -> dict[bytes, bytes]:
@@ -78,7 +79,7 @@ def test_a_table_knows_the_same_after_merges_a_restart_and_a_rebuild(seed, has_s
             model[state.name] = state.merge(model.get(state.name, state))
         rebuilt = aged_table(model.values())
         assert {name: table.get(name) for name in model} == model
-        assert table.digest(for_older_release=True) == digest_as_release_0_6(model.values())
+        assert table.digest() == digest_on_the_wire(model.values())
         stored = {each for state in model.values() for each in state.stored_buckets()}
         for other in (rebuilt, open_table(engine)) if has_space else (rebuilt,):
             assert (other.states, other.digest()) == (table.states, table.digest())
@@ -163,9 +164,9 @@ def test_an_undeleted_bucket_expects_no_files_so_its_tombstones_can_be_purged() 
     assert not table.expects_files(LIVE.bucket_id)
 
 
-def test_the_digest_for_older_releases_ignores_a_proposal() -> None:
+def test_the_digest_ignores_a_proposal() -> None:
     voted = LIVE.delete(2).with_vote(BucketVote((1, b"a"), (1, b"a"), LIVE))
-    assert aged_table([voted]).has_digest(digest_as_release_0_6([voted]))
+    assert aged_table([voted]).has_digest(digest_on_the_wire([voted]))
 
 
 def flip_bit(table, name: str, row: bytes) -> None:
