@@ -27,7 +27,6 @@ from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.wire.peer_messages import InspectReply
-from dynamo.kernel.wire.protocol import REDUNDANCY_REPORTS
 from dynamo.ops.change_progress import change_progress
 from dynamo.ops.cluster.addressee import NODE_HEADER, OTHER_NODE, require_addressee
 from dynamo.ops.cluster.host_status import group_by_host, host_status
@@ -184,6 +183,7 @@ class OperatorApi:
             evicted=[member.name for member in self.view.layout.evicted],
             evicted_members=[host_json(processes, ring) for processes in evicted_hosts.values()],
             mismatched=list_rejecting_hosts(self.view),
+            incompatible={host_of(p.member.name): p.problem for p in self.view.peers.refused()},
             isolation=describe_isolation(self.view) or UNSET,
             cluster_id=read_cluster_id(self.view),
             holds=[f"{hold.says} {hold.means}" for hold in self._holds.problems()],
@@ -292,11 +292,9 @@ class OperatorApi:
         placement = PlacementJson(
             self.view.ring.partition(*record_id), owners, stand_ins, replicas, damaged_hosts
         )
-        if self.view.protocol.all_support(REDUNDANCY_REPORTS):
-            placement.state = min(
-                locations,
-                key=lambda location: (location.spare >= 0, location.spare - location.target),
-            ).state
+        placement.state = min(
+            locations, key=lambda location: (location.spare >= 0, location.spare - location.target)
+        ).state
         return json_response(placement)
 
 

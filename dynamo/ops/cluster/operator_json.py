@@ -95,6 +95,9 @@ class ClusterJson(msgspec.Struct):
     mismatched: Sequence[str] = ()
     """The nodes that count as down, but are running with another cluster secret or CA."""
 
+    incompatible: dict[str, str] = {}
+    """The nodes that count as down because of their release, each with the reason."""
+
     isolation: str | UnsetType = UNSET
     """If set, why this node is cut off from its cluster. The others then only seem to be down."""
 

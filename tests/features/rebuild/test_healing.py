@@ -46,6 +46,7 @@ def test_a_node_that_awaits_its_upgrade_is_not_evicted(monkeypatch):
     with monkeypatch.context() as older_release:
         older_release.setattr(ClusterParts, "speaks", (1, OLDEST - 1))
         cluster = OperatedHealing()
+    cluster.view(4).report_refused = lambda peer: None  # An older release does not withdraw.
     cluster.kill(1, 2, 3)
     for machine in (1, 2, 3):
         cluster.start(machine)

@@ -47,10 +47,13 @@ def test_a_forgotten_node_keeps_no_other_from_serving_and_gets_nothing(is_old_fi
     for node in cluster.up:
         node.kill()
     for name in ("n3", "n1", "n2") if is_old_first else ("n1", "n2", "n3"):
-        cluster.start(name, "n1", "n2", "n3", speaks=TOO_OLD if name == "n3" else None)
+        node = cluster.start(name, "n1", "n2", "n3", speaks=TOO_OLD if name == "n3" else None)
+        if name == "n3":
+            node.view.report_refused = lambda peer: None  # An older release does not withdraw.
     cluster.pass_time(5)
     assert_served(cluster, "n1", "n2")
-    assert not cluster.nodes["n3"].view.joined
+    assert cluster.nodes["n1"].view.peers.health("n3") is PeerHealth.REFUSED
+    assert "may have missed changes" in cluster.nodes["n3"].view.not_joined_reason()
     assert cluster.nodes["n3"].records.totals()[0] == len(KEYS)
     assert minimums(cluster) == {UNVERSIONED}
 
