@@ -24,8 +24,7 @@ node:
                            # e.g. [/mnt/a, /mnt/b]. Disks are weighted by size. Each gets a process
                            # and a cluster port, regardless of `processes`. To remove one, use
                            # `dynamo disk remove` (docs/guides/disks.md)
-  compress: false          # compress new files above 64 KiB with zstd if that saves an eighth. This
-                           # prevents a downgrade to a release before 0.4.0
+  compress: false          # compress new files above 64 KiB with zstd if that saves an eighth
 
 listen:                    # host:port where this node listens; put IPv6 in quotes: "[::1]:8001"
   api: 127.0.0.1:8001      # for clients: REST, web console and metrics (TCP)

@@ -95,7 +95,7 @@ metadata:
   {{- end }}
 spec:
   restartPolicy: Never
-  # `command` bypasses the image's init process, which the images of earlier releases lack.
+  # `command` bypasses the image's init process, so nothing passes signals on.
   terminationGracePeriodSeconds: 1
   {{- with .account }}
   serviceAccountName: {{ . }}
