@@ -13,8 +13,6 @@ import pytest
 
 ROOT = Path(__file__).parent.parent
 PAGES = sorted(str(p.relative_to(ROOT)) for p in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")))
-MOVED_PAGES = [ROOT / "docs/MINIO.md"]
-"""Earlier releases name these paths, so each still has a link to the page's present place."""
 
 
 @pytest.mark.parametrize("page", PAGES)
@@ -69,7 +67,7 @@ def test_an_index_leads_to_each_page(folder: str) -> None:
     """A folder that has an index of its own is listed by that index."""
     top = ROOT / folder
     linked = {top / each for each in re.findall(r"\]\(([^)#:]+)", (top / "README.md").read_text())}
-    pages = set(top.glob("*.md")) - {top / "README.md", *MOVED_PAGES}
+    pages = set(top.glob("*.md")) - {top / "README.md"}
     for below in filter(Path.is_dir, top.iterdir()):
         pages |= set(below.glob("README.md")) or set(below.glob("*.md"))
     assert pages - linked == set()

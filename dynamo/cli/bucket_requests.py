@@ -1,24 +1,22 @@
-"""Reads and changes a bucket with as few permissions as the node's release allows."""
+"""Reads a bucket with as few permissions as possible."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from dynamo.client.failure import Failure
-from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.node_client import NodeClient
 
 Json = dict[str, Any]
 
 
 def fetch_settings(client: NodeClient, path: str, only: str, *, is_needed: bool = True) -> Json:
-    """Return the settings that `only` names. An older release returns all that it has.
+    """Return the settings that `only` names.
 
     Unless `is_needed`, return {} if the client may not read them.
     """
     accept = () if is_needed else (403,)
-    response = client.request("GET", f"{path}/settings", {"only": only}, accept=(400, *accept))
-    if response.status == 400:
-        response = client.request("GET", f"{path}/settings", accept=accept)
+    response = client.request("GET", f"{path}/settings", {"only": only}, accept=accept)
     return dict(response.json()) if response.status == 200 else {}
 
 
@@ -39,14 +37,3 @@ def fetch_properties(client: NodeClient, path: str, *, is_changing: bool = False
         if preview.status != 200:
             raise
         return dict(preview.json())
-
-
-def change_properties(client: NodeClient, path: str, old: Json, changes: Json) -> NodeAnswer:
-    """Send the `old` properties too, because older releases reset those that a request omits."""
-    try:
-        return client.request("PUT", path, body=old | changes)
-    except Failure as failure:
-        if not failure.is_refusal or "public" not in old:
-            raise
-        # Temporary credentials may not send `public`. No release that has them resets it.
-        return client.request("PUT", path, body=changes)

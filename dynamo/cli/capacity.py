@@ -42,14 +42,14 @@ def capacity_lines(capacity: Mapping[str, Any]) -> Iterator[str]:
                 f"{format_count(other_count, 'other')} {_render_total(other_bytes, capacity)}"
             )
         yield f"Buckets: {', '.join(parts)}."
-    if not capacity.get("exact", True):
+    if not capacity["exact"]:
         yield "Sizes with ~ are estimates, because a node has not responded, or is catching up."
     yield " ".join(_describe_growth(capacity))
 
 
 def _render_total(size: int, source: Mapping[str, Any]) -> str:
-    """Format a size, with "~" if `source` is an estimate. Older releases do not say."""
-    return render_size(size) if source.get("exact", True) else f"~{render_size(size)}"
+    """Format a size, with "~" if `source` is an estimate."""
+    return render_size(size) if source["exact"] else f"~{render_size(size)}"
 
 
 def _describe_growth(capacity: Mapping[str, Any]) -> Iterator[str]:

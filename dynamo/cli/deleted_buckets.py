@@ -14,8 +14,8 @@ ROWS_MAX = 5
 
 
 def fetch_deleted(client: NodeClient, name: str | None = None) -> list[Any]:
-    """Return the deleted buckets. An older release has none, and only admins can see them."""
-    listing = client.get_json_or_none(PATH, (401, 403, 404, 503))
+    """Return the deleted buckets, which only admins can see."""
+    listing = client.get_json_or_none(PATH, (401, 403, 503))
     buckets = listing["buckets"] if listing else []
     return [bucket for bucket in buckets if name in (None, bucket["name"])]
 

@@ -97,7 +97,7 @@ def _merge_remedies(
 def describe_tolerance(tolerance: Json, *, has_down_nodes: bool = False) -> str:
     """Return a line that says how many nodes may fail, and what a shared disk puts at risk.
 
-    Releases up to 0.11.0 lack `separately`. Their figures are never higher.
+    `separately` is present only if nodes share a disk.
     """
     figures = tolerance.get("separately", tolerance)
     noun, one_node = ("more node", "another node") if has_down_nodes else ("node", "a node")

@@ -1,7 +1,6 @@
 """Collects and describes cluster health for `dynamo status`, `doctor` and `wait`.
 
-Members and problems are the JSON objects of `GET /v1/cluster` and `GET /v1/problems`. Older
-releases omit some fields.
+Members and problems are the JSON objects of `GET /v1/cluster` and `GET /v1/problems`.
 """
 
 from __future__ import annotations
@@ -19,6 +18,7 @@ from dynamo.cli_support.session import Session
 from dynamo.client.failure import EXIT_CRITICAL, EXIT_DENIED, EXIT_WARNING, Failure
 from dynamo.client.network_errors import Unreachable
 from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.node_release import UnsupportedRelease
 from dynamo.features.disks.status_table import list_disks
 from dynamo.features.erasure_coding.cli_output import describe_pending_fragments, fetch_codes
 from dynamo.text.phrases import (
@@ -175,8 +175,8 @@ def check_cluster(
     except Unreachable as failure:
         return WaitState(None, f"{failure.summary} It may still be starting.")
     except Failure as failure:
-        if failure.exit_code == EXIT_DENIED:
-            raise  # Waiting cannot fix an authorization error.
+        if failure.exit_code == EXIT_DENIED or isinstance(failure, UnsupportedRelease):
+            raise  # Waiting cannot fix these.
         return WaitState(None, failure.message)
     processes = [process for member in cluster["members"] for process in processes_of(member)]
     if any(process["liveness"] != "alive" for process in processes):
@@ -186,19 +186,19 @@ def check_cluster(
     members = [m for m in cluster["members"] if is_in_ring(m) and m["name"] not in may_be_unready]
     pending_work = list_restart_blockers(cluster, drained_processes)
     if pending_work:
-        if cluster.get("change") or any(process["hints"] for process in processes):
+        if cluster["change"] or any(process["hints"] for process in processes):
             pending_work += _list_causes(session, cluster, members)
         return WaitState(response, escape_control_chars(" ".join(pending_work)))
     try:
         readiness = fetch_readiness(session, members)
         if readiness.obstacle:
             return WaitState(response, escape_control_chars(readiness.obstacle))
-        redundancy = session.client().get_json_or_none("/v1/redundancy")  # Older releases lack it.
+        redundancy = session.client().request("GET", "/v1/redundancy").json()
         fragment_work = describe_pending_fragments(fetch_codes(session.client()))
     except Failure as failure:
         return WaitState(response, failure.message)
-    if redundancy is None or redundancy["settled"]:
-        caveats = [*readiness.caveats, *(redundancy["reasons"] if redundancy else ())]
+    if redundancy["settled"]:
+        caveats = [*readiness.caveats, *redundancy["reasons"]]
         return WaitState(response, fragment_work, caveats, escape_control_chars(readiness.split))
     reasons = escape_control_chars(" ".join(redundancy["reasons"]))
     if redundancy["files_lost"] and not fragment_work:
@@ -213,11 +213,9 @@ def check_cluster(
 
 def _list_causes(session: Session, cluster: Json, members: Sequence[Json]) -> list[str]:
     """Return what may delay hints or a ring change: a hold, or a live node that is not ready."""
-    if "holds" not in cluster:
-        return describe_hold(session.client())
     holds: list[str] = cluster["holds"]
     are_all_up = all(member["liveness"] == "alive" for member in members)
-    if are_all_up and not (holds or cluster.get("change")):
+    if are_all_up and not (holds or cluster["change"]):
         with suppress(Failure):
             if obstacle := fetch_readiness(session, members).obstacle:
                 return [obstacle]
@@ -251,14 +249,14 @@ def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ())
         for member in members
     }
     hint_holders = [name for name, count in hint_counts.items() if count]
-    rejecting_nodes = [name for name in down_nodes if name in cluster.get("mismatched", ())]
+    rejecting_nodes = [name for name in down_nodes if name in cluster["mismatched"]]
     reasons = [describe_absence(cluster, name) for name in rejecting_nodes]
     if names := [name for name in down_nodes if name not in rejecting_nodes]:
         reasons.append(f"{render_with_verb(names)} down.")
     if down_processes:
         noun = "process" if len(down_processes) == 1 else "processes"
         reasons.append(f"The {noun} {render_with_verb(down_processes)} down.")
-    evicted = cluster.get("evicted", ())
+    evicted = cluster["evicted"]
     evicted_disks = set()
     for node, disk in list_disks(member for member in members if member["name"] not in down_nodes):
         if disk["state"] == "away" and disk["name"] in evicted:
@@ -272,7 +270,7 @@ def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ())
         subject = render_with_verb(hint_holders, "holds", "hold")
         reasons.append(f"{subject} {format_count(hints, 'hint')} for other nodes.")
     joining = [p["name"] for m in members for p in processes_of(m) if _is_joining(p)]
-    if change := cluster.get("change"):
+    if change := cluster["change"]:
         reasons.append(describe_ring_change(change))
     elif joining := [name for name in joining if name not in evicted_disks]:
         reasons.append(_describe_joiners(joining, evicted))
@@ -283,7 +281,7 @@ def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ())
 
 def describe_paused_transfers(cluster: Json) -> str:
     """Return sentences about the nodes that have no space for their new replicas, or ""."""
-    if not (names := cluster.get("paused_transfers")):
+    if not (names := cluster["paused_transfers"]):
         return ""
     return (
         f"The transfer to {render_names(names)} is paused, to keep the remaining space for "

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from dynamo.client.newer_routes import explain_old_node
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paging import list_entries
 from dynamo.client.paths import StoredPath
@@ -23,11 +22,10 @@ class Upload(NamedTuple):
 
 def find_uploads(client: NodeClient, path: StoredPath) -> Iterator[Upload]:
     """Yield the uploads of the file and of the folder that have this name."""
-    with explain_old_node("list uploads"):
-        for entry in list_entries(client, f"{path.bucket_url}/uploads", "uploads", prefix=path.key):
-            file = StoredPath(path.bucket, entry["key"])
-            if file == path or path.as_folder().covers(file):
-                yield Upload(file, entry["upload"], entry["started"])
+    for entry in list_entries(client, f"{path.bucket_url}/uploads", "uploads", prefix=path.key):
+        file = StoredPath(path.bucket, entry["key"])
+        if file == path or path.as_folder().covers(file):
+            yield Upload(file, entry["upload"], entry["started"])
 
 
 def measure_upload(client: NodeClient, upload: Upload) -> int | None:

@@ -1,7 +1,6 @@
 """Fetches the problems and the readiness of all nodes for `dynamo status`, `doctor` and `wait`.
 
-One node gathers them. The command itself asks only the nodes that this one cannot ask, which are
-all if it runs an older release.
+One node gathers them. The command itself asks only the nodes that this one cannot ask.
 """
 
 from __future__ import annotations
@@ -17,7 +16,6 @@ from dynamo.cli_support.threads import run_calls
 from dynamo.client.failure import Failure
 from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import NodeAnswer, NodeClient
-from dynamo.text.phrases import render_names
 from dynamo.text.problem_reports import (
     HEALTH_UNKNOWN,
     SEED_VETOED,
@@ -32,7 +30,7 @@ QUERIED_MEMBERS_MAX = 64
 
 MEMBER_TIMEOUT_S = 2.0
 
-_UNASKED_STATES = ("older", "pending", "unreachable")
+_UNASKED_STATES = ("pending", "unreachable")
 """The states in which a node's API port may respond. A silent node would only delay the command."""
 
 _EVICTION_CODE = "rebuild_done"
@@ -69,16 +67,13 @@ def fetch_verdict(session: Session, client: NodeClient, cluster: Json) -> Verdic
         problems: list[Json] = report["problems"]
         unasked = [node["name"] for node in report["nodes"] if node["state"] in _UNASKED_STATES]
     else:
-        state = "older" if response.status == 404 else "unreachable"
-        response = client.request("GET", "/v1/problems", accept=(404, 500))
+        response = client.request("GET", "/v1/problems", accept=(500,))
         report = response.json() if response.status == 200 else {}
         problems = (
-            report["problems"]
-            if response.status == 200
-            else list(_infer_problems(client, cluster, has_failed=response.status == 500))
+            report["problems"] if response.status == 200 else list(_infer_problems(client, cluster))
         )
         unasked = [name for name in _list_live_addresses(cluster) if name != cluster["node"]]
-        problems += [make_unknown_problem(name, state) for name in unasked]
+        problems += [make_unknown_problem(name, "unreachable") for name in unasked]
     skipped_codes = SURVEY_CODES if "unknown" in report.get("partitions", ()) else ()
     reports = {
         name: [problem for problem in member_problems if problem["code"] not in skipped_codes]
@@ -89,16 +84,14 @@ def fetch_verdict(session: Session, client: NodeClient, cluster: Json) -> Verdic
 
 
 def fetch_readiness(session: Session, members: Sequence[Json]) -> Readiness:
-    """Check that these members serve clients. Only one of an older release may stay unchecked."""
+    """Check that these members serve clients."""
     response = _request_health(session.client())
     report = response.json() if response.status == 200 else {"nodes": [], "problems": []}
     nodes = {node["name"]: node for node in report["nodes"]}
-    default_node = {"state": "older" if response.status == 404 else "unreachable"}
     reports = {}
-    unchecked_nodes = []
     for member in members:
         name = member["name"]
-        node = nodes.get(name, default_node)
+        node = nodes.get(name, {"state": "unreachable"})
         state = node["state"]
         reason = node["reason"] if state in ("ready", "not_ready") else None
         if state in _UNASKED_STATES:
@@ -106,16 +99,12 @@ def fetch_readiness(session: Session, members: Sequence[Json]) -> Readiness:
         if reason:
             return Readiness(f"{name} is not ready. {reason}")
         if reason is None:
-            if state != "older":
-                return Readiness(make_unknown_problem(name, state)["says"])
-            unchecked_nodes.append(name)
-        elif state in _UNASKED_STATES:
-            with suppress(Failure):  # The first releases lack the route.
+            return Readiness(make_unknown_problem(name, state)["says"])
+        if state in _UNASKED_STATES:
+            with suppress(Failure):  # Its health then stays unknown.
                 reports[name] = _query_problems(session, name, member["api"])
     problems = _add_reports(report["problems"], reports, {member["name"] for member in members})
     caveats = [problem["says"] for problem in problems if _is_caveat(problem)]
-    if unchecked_nodes:
-        caveats.append(make_unknown_problem(render_names(unchecked_nodes), "older")["says"])
     split = next((problem["says"] for problem in problems if problem["code"] == SEED_VETOED), "")
     return Readiness("", caveats, split)
 
@@ -136,7 +125,7 @@ def _is_caveat(problem: Json) -> bool:
 
 
 def _request_health(client: NodeClient) -> NodeAnswer:
-    return client.request("GET", "/v1/cluster/health", accept=(404, 500))
+    return client.request("GET", "/v1/cluster/health", accept=(500,))
 
 
 def _list_live_addresses(cluster: Json) -> dict[str, str]:
@@ -181,8 +170,8 @@ def _failed_check_problem(node: str) -> Json:
     return _make_problem("check_failed", "warn", node, message, f"Read the log of {node}.")
 
 
-def _infer_problems(client: NodeClient, cluster: Json, *, has_failed: bool) -> Iterator[Json]:
-    """Infer problems from membership and readiness, if `/v1/problems` is missing or has failed."""
+def _infer_problems(client: NodeClient, cluster: Json) -> Iterator[Json]:
+    """Infer problems from membership and readiness, if `/v1/problems` has failed."""
     node = cluster["node"]
     members = [m for m in cluster["members"] if is_in_ring(m)]
     for name in (m["name"] for m in members if m["liveness"] in ("dead", "left")):
@@ -192,16 +181,7 @@ def _infer_problems(client: NodeClient, cluster: Json, *, has_failed: bool) -> I
         is_active = any(m["name"] == node and m["role"] == "active" for m in members)
         message = f"{node} is not ready. {reason}"
         yield _make_problem("not_ready", "bad" if is_active else "warn", node, message)
-    if has_failed:
-        yield _failed_check_problem(node)
-        return
-    yield _make_problem(
-        "older_release",
-        "note",
-        node,
-        no_problems_route_message(node),
-        "Query a node that runs a newer release.",
-    )
+    yield _failed_check_problem(node)
 
 
 def _make_problem(code: str, severity: str, about: str, message: str, *remedies: str) -> Json:
@@ -214,8 +194,3 @@ def _make_problem(code: str, severity: str, about: str, message: str, *remedies:
         "means": "",
         "do": actions,
     }
-
-
-def no_problems_route_message(node: str) -> str:
-    """Return the message for a node whose release lacks `/v1/problems`."""
-    return f"{node} runs an older release, which does not report its problems, such as a full disk."

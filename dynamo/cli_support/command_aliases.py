@@ -9,9 +9,6 @@ import click
 _SYNONYMS = {"ls": "list", "list": "ls", "rm": "remove", "remove": "rm"}
 """Names that are interchangeable in every group."""
 
-_ALIASES = {"create": "make", "revoke": "rm", "delete": "rm"}
-"""Further aliases, accepted below the root command."""
-
 _SUGGESTIONS = {
     "delete": "rm",
     "get": "cp",
@@ -32,10 +29,10 @@ def resolve_synonym(name: str, command_names: Container[str]) -> str:
 
 
 class AliasGroup(click.Group):
-    """A click group that also accepts aliases, such as `create` for `make`."""
+    """A click group that also accepts aliases, such as `list` for `ls`."""
 
     def get_command(self, ctx: click.Context, name: str) -> click.Command | None:
-        return super().get_command(ctx, _ALIASES.get(name) or resolve_synonym(name, self.commands))
+        return super().get_command(ctx, resolve_synonym(name, self.commands))
 
 
 def unknown_command_message(name: str, command_names: Iterable[str]) -> str:

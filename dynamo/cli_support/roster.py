@@ -14,9 +14,6 @@ from dynamo.text.phrases import escape_control_chars, render_names
 
 Json = Mapping[str, Any]
 
-_UNKNOWN_DETAILS = {"api": "", "cluster": "", "zone": "", "weight": 1, "liveness": "dead"}
-"""Release 0.7.0 reports only the name of an evicted node."""
-
 
 def list_nodes(cluster: Json) -> list[Json]:
     """Return all nodes of a `GET /v1/cluster` response, including the evicted ones."""
@@ -25,15 +22,11 @@ def list_nodes(cluster: Json) -> list[Json]:
 
 def list_absent_evicted(cluster: Json) -> list[Json]:
     """Return the nodes that are evicted and down, in the form of `members`."""
-    if "evicted_members" in cluster:
-        return list(cluster["evicted_members"])
-    names = {member["name"] for member in cluster["members"]}
-    evicted_hosts = (name for name in cluster.get("evicted", ()) if name == _host_of(name))
-    return [{"name": name, **_UNKNOWN_DETAILS} for name in evicted_hosts if name not in names]
+    return list(cluster["evicted_members"])
 
 
 def is_evicted(cluster: Json, name: str) -> bool:
-    return name in cluster.get("evicted", ())
+    return name in cluster["evicted"]
 
 
 def is_in_ring(member: Json) -> bool:
@@ -48,14 +41,14 @@ def is_running(member: Json) -> bool:
 def describe_absence(cluster: Json, name: str) -> str:
     """Return the state of a node that counts as down, as a sentence."""
     state = "is evicted and down" if is_evicted(cluster, name) else "is down"
-    if name in cluster.get("mismatched", ()):
+    if name in cluster["mismatched"]:
         state = "is running, but it has another cluster secret or CA, or a certificate has expired"
     return f"{escape_control_chars(name)} {state}."
 
 
 def require_same_secret(cluster: Json, name: str) -> None:
     """Raise `Failure` if a node only seems to be down."""
-    if name in cluster.get("mismatched", ()):
+    if name in cluster["mismatched"]:
         raise Failure(f"{describe_absence(cluster, name)} `dynamo doctor` says what to do.")
 
 
@@ -104,7 +97,7 @@ def _host_of(process: str) -> str:
 
 
 def _list_process_names(cluster: Json, node: Json) -> list[str]:
-    evicted_names = (name for name in cluster.get("evicted", ()) if _host_of(name) == node["name"])
+    evicted_names = (name for name in cluster["evicted"] if _host_of(name) == node["name"])
     return list(dict.fromkeys((*list_active_processes(node), *evicted_names)))
 
 

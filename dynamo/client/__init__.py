@@ -18,7 +18,8 @@ upload, multipart                    the choice between one PUT and parts, and t
 upload_source, upload_limits         what an upload reads, and how large it may be
 pipe_body                            keeps the PUT of a pipe alive while that pauses
 stored_copy, stored_move, deletion   copies, moves and bulk deletes
-newer_routes                         requests that older nodes lack
+keepalive                            idempotent requests that may take minutes
+node_release                         the refusal of a node whose release is not supported
 login, failure                       credentials and errors
 """
 

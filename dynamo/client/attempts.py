@@ -19,8 +19,8 @@ FIRST_PROBES_MAX = 3
 balancer that has chosen a frozen node."""
 
 SHORT_WAITS = 2
-"""The timeouts of a request with keepalives before it waits for a queue. Balancer files up to
-release 0.10.0 leave it with a frozen node for minutes, while others answer the health checks."""
+"""The timeouts of a request with keepalives before it waits for a queue. A load balancer may
+leave it with a frozen node for minutes, while others answer the health checks."""
 
 BACKOFF_S = 0.5
 """The initial backoff, which doubles with each retry."""

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
 from dynamo.client.failure import Failure
-from dynamo.client.newer_routes import with_idempotency_key
+from dynamo.client.keepalive import with_idempotency_key
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 
@@ -32,9 +32,9 @@ def delete_files(
     """Delete a batch of files, and return their outcomes.
 
     Each file that the bulk request does not delete gets a request of its own, with the usual
-    retries, unless the client lacks the permission. That covers nodes before release 0.12.0, and
-    proxies that refuse the request. These single deletes stop at their first failure, so a file
-    that was never tried has no outcome.
+    retries, unless the client lacks the permission. That also covers proxies that refuse the bulk
+    request. These single deletes stop at their first failure, so a file that was never tried
+    has no outcome.
 
     All requests share an idempotency key, so none deletes a write that followed another.
     """

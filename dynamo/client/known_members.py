@@ -32,7 +32,10 @@ class CachedCluster(NamedTuple):
     """When the cluster was last seen, in days since the epoch."""
 
     cluster_id: str = ""
-    """Tells clusters of the same name apart. Older releases report none."""
+    """Tells clusters of the same name apart."""
+
+    oldest_release: str = ""
+    """The `OLDEST_RELEASE` against which the node was checked."""
 
 
 def member_cache_file() -> str | None:
@@ -84,6 +87,7 @@ class MemberCache:
                     list(map(str, fields["members"])),
                     fields["day"],
                     str(fields.get("cluster_id", "")),
+                    str(fields.get("oldest_release", "")),
                 )
                 for url, fields in document.items()
             }

@@ -16,10 +16,10 @@ from dynamo.client.bucket_properties import find_differences
 from dynamo.client.derived_metadata import headers_for_update
 from dynamo.client.download import Download, FileReplaced
 from dynamo.client.failure import EXIT_USAGE, Failure
+from dynamo.client.keepalive import with_idempotency_key
 from dynamo.client.login import check_credential, effective_login, read_ca
 from dynamo.client.multipart import UploadTarget
 from dynamo.client.network_errors import ErrorAdvice
-from dynamo.client.newer_routes import explain_old_node, with_idempotency_key
 from dynamo.client.node_client import REAL_TIME, NodeAnswer, NodeClient, Timing
 from dynamo.client.node_list import DEFAULT_NODE, node_url
 from dynamo.client.open_file import OpenFile
@@ -326,11 +326,7 @@ class Client:
         headers = write_condition_headers(context, if_match, if_absent)
         target = UploadTarget(_file_path(to_bucket, to_key), headers, {"w": w})
         check_version(version)
-        with (
-            _suppress_replaced_error(),
-            self._node_client() as client,
-            explain_old_node("copy this file without tags=False"),
-        ):
+        with _suppress_replaced_error(), self._node_client() as client:
             copy = StoredCopy(Uploader(client), source, target, version, "version=")
             return parse_put_result(copy.run(_ignore_progress, tags=tags).json())
         return _REPLACED
@@ -414,15 +410,16 @@ class Client:
         `public_url` is the store's address for the URL's holder. A browser saves a GET as
         `download_name`. A PUT must have the `content_type`, and at most `max_bytes`.
         """
-        options = {
+        link = {
+            "bucket": bucket,
+            "key": key,
+            "method": method,
+            "seconds": seconds,
             "public_url": public_url,
             "download_name": download_name,
             "content_type": content_type,
             "max_bytes": max_bytes,
         }
-        link = {"bucket": bucket, "key": key, "method": method, "seconds": seconds}
-        # A node before release 0.11.0 refuses the options, even if they are null.
-        link |= {name: value for name, value in options.items() if value is not None}
         with self._node_client() as client:
             signed_link = client.request("POST", "/v1/links", body=link).json()
         if "warning" in signed_link:
@@ -528,16 +525,8 @@ class Client:
     def _replace_content(
         self, file: StoredPath, data: bytes, headers: Mapping[str, str], r: Quorum, w: Quorum
     ) -> None:
-        # Both requests have one key, since an attempt of the first may have reached a newer node.
-        headers = with_idempotency_key(headers)
         query = {"r": r, "w": w, "keep_attributes": "true"}
-        try:
-            self._upload(UploadTarget(file, headers, query), data)
-        except Failure as failure:
-            if (failure.code, failure.subject) != ("bad_parameter", "keep_attributes"):
-                raise
-            # The node is older than 0.6.0.
-            self._upload(UploadTarget(file, headers, {"w": w}), data)
+        self._upload(UploadTarget(file, with_idempotency_key(headers), query), data)
 
     def _conflict_mode(self, bucket: str) -> str:
         mode, expires_at = self._conflict_modes.get(bucket, ("", 0.0))

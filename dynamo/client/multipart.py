@@ -16,7 +16,7 @@ from threading import Lock, Thread
 from typing import Any, NamedTuple
 
 from dynamo.client.failure import EXIT_TEMPFAIL, Failure
-from dynamo.client.newer_routes import post_with_keepalive
+from dynamo.client.keepalive import post_with_keepalive
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.client.upload_limits import MIB

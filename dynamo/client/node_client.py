@@ -26,8 +26,8 @@ from dynamo.client.known_members import CachedCluster
 from dynamo.client.login import NO_LOGIN, Login
 from dynamo.client.network_errors import COMMAND_ADVICE, ErrorAdvice, NetworkError, explain_outage
 from dynamo.client.node_list import NodeList, display_url
+from dynamo.client.node_release import RELEASE_ADVICE, check_access_release, check_cluster_release
 from dynamo.client.queue_wait import CHECK_INTERVAL_S, RequestTimeoutExtender
-from dynamo.text.older_nodes import read_subject
 from dynamo.text.phrases import escape_control_chars
 
 if TYPE_CHECKING:
@@ -178,13 +178,13 @@ class NodeClient:
             raise failure if repeat else _add_unknown_outcome_note(failure)
         return response
 
-    def get_json_or_none(self, path: str, accept: tuple[int, ...] = (404,)) -> Any:
+    def get_json_or_none(self, path: str, accept: tuple[int, ...]) -> Any:
         """Return the JSON of a GET, or None if the status is an error that is in `accept`."""
         response = self.request("GET", path, accept=accept)
         return response.json() if response.status == 200 else None
 
     def fetch_cluster(self) -> NodeAnswer:
-        """Fetch `/v1/cluster`, and cache its members for failover."""
+        """Fetch `/v1/cluster`, check the node's release, and cache the members for failover."""
         self.nodes.needs_members = False
         response = self.request("GET", "/v1/cluster", accept=(404,))
         if response.status == 404:
@@ -193,7 +193,10 @@ class NodeClient:
                 "listen.api from the node's configuration.",
                 ends_all=True,
             )
-        self.nodes.learn_members(response.json())
+        cluster = response.json()
+        with suppress(KeyError, TypeError):  # The server may be no node at all.
+            check_cluster_release(display_url(self._last_node), cluster)
+        self.nodes.learn_members(cluster)
         return response
 
     def get_once(self, path: str) -> NodeAnswer:
@@ -276,6 +279,8 @@ class NodeClient:
                 detail += f" Your credential is only sent over TLS. {advice}"
             else:
                 detail += f" {self._advice.log_in}"
+        if code == "no_such_route" and not message:
+            detail += f" {RELEASE_ADVICE}"
         status = EXIT_STATUSES.get(response.status, EXIT_FAILURE)
         if code == "digest_mismatch":
             status = EXIT_FAILURE
@@ -285,7 +290,7 @@ class NodeClient:
             detail if message else escape_control_chars(detail),
             status,
             code,
-            subject=read_subject({n: _json_field(response, n) for n in ("subject", "detail")}),
+            subject=_json_field(response, "subject"),
             document=response.body if self._keep_errors else b"",
             ends_all=code in _FATAL_CODES,
             is_outcome_unknown=not is_rejected or bool(attempts and attempts.is_outcome_unknown),
@@ -353,14 +358,15 @@ class NodeClient:
                 self.fetch_cluster()
         except Failure as failure:
             if failure.ends_all:
-                raise  # No node responds.
+                raise  # No node responds, or it is not supported.
 
     def _discover_nodes(self) -> None:
         """Discover nodes through `/v1/access`, which needs no admin token."""
         self.nodes.needs_members = False
         response = self.request("GET", "/v1/access", accept=(404,))
         if response.status == 404:
-            self.fetch_cluster()
+            self.fetch_cluster()  # Its error says what is at this address.
+        check_access_release(display_url(self._last_node), response.json())
         greeting = self.request("GET", "/", headers=_ACCEPT_JSON, accept=(401, 403, 404))
         self.nodes.learn_addresses(response.json(), _json_field(greeting, "cluster_id"))
 

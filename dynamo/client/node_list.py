@@ -13,6 +13,7 @@ from dynamo.client.known_members import CachedCluster, MemberCache
 from dynamo.runtime.local_addresses import is_local_address
 from dynamo.text.decoding import has_unexpanded_variable, unquote
 from dynamo.text.redaction import redact_url
+from dynamo.text.releases import OLDEST_RELEASE
 
 DEFAULT_PORT = 8001
 DEFAULT_NODE = f"127.0.0.1:{DEFAULT_PORT}"
@@ -72,7 +73,8 @@ class NodeList:
 
         cached_cluster = self._cache.find(self._seed_url)
         self.needs_members = cache is not None and (
-            cached_cluster is None or cached_cluster.day != self._day
+            cached_cluster is None
+            or (cached_cluster.day, cached_cluster.oldest_release) != (self._day, OLDEST_RELEASE)
         )
         """True if the cached member list, which failover needs, is missing or stale."""
 
@@ -128,7 +130,7 @@ class NodeList:
         """Cache a cluster. `advertised_address` is that of the queried node."""
         scheme = urlsplit(self._seed_url).scheme
         urls = [f"{scheme}://{address}" for address in addresses]
-        cluster = CachedCluster(name, urls, self._day, cluster_id)
+        cluster = CachedCluster(name, urls, self._day, cluster_id, OLDEST_RELEASE)
         self._urls = list(dict.fromkeys((self._seed_url, *urls)))
         self._cluster = cluster
         self._cached_id = ""

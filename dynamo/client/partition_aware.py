@@ -152,7 +152,7 @@ class PartitionAwareClient(BalancedClient):
         return True
 
     def _fetch_ring(self, url: str, bucket_path: str, timeout_s: float) -> BucketRing | None:
-        """Request a ring once. Return None for any error, as from releases before 0.6.0."""
+        """Request a ring once. Return None for any error."""
         latest_ring = self._latest_ring
         target = f"{bucket_path}/ring" + (
             f"?known={quote(latest_ring.version)}" if latest_ring else ""

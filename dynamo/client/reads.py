@@ -7,6 +7,7 @@ from contextlib import suppress
 from dynamo.client.download import Download, FileReplaced
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.node_release import RELEASE_ADVICE
 from dynamo.client.paths import StoredPath
 from dynamo.client.results import (
     ERROR_CLASSES,
@@ -41,10 +42,10 @@ def stat_file(
 def fetch_file(
     client: NodeClient, file: StoredPath, version: str | None, byte_range: str, r: int | str | None
 ) -> FetchedFile:
+    if not (version or byte_range):
+        return _read_siblings(client, file, r)
     for _ in range(RACES_MAX):
         with suppress(FileReplaced):
-            if not (version or byte_range):
-                return _read_siblings(client, file, r)
             download = Download(client, file, version, "version=", byte_range=byte_range, r=r)
             sibling = parse_sibling(download.headers, b"".join(download))
             # With a version, the node's context also covers siblings that were not read.
@@ -65,7 +66,7 @@ def _send_head(client: NodeClient, url: str) -> NodeAnswer | None:
 
 
 def _read_siblings(client: NodeClient, file: StoredPath, r: int | str | None) -> FetchedFile:
-    """Return a file with all its siblings. Raise `FileReplaced` if one is replaced meanwhile."""
+    """Return a file with all its siblings."""
     response = _send_get(client, file.url_with(r=r))
     context = response.headers.get("X-Dynamo-Context", "")
     if response.status == 404:
@@ -77,14 +78,7 @@ def _read_siblings(client: NodeClient, file: StoredPath, r: int | str | None) ->
         return FetchedFile((parse_sibling(response.headers, response.body),), context)
     if boundary := response.headers.get_boundary():
         return FetchedFile(parse_multipart(response.body, boundary), context)
-    # Nodes before release 0.5.0 only list the siblings.
-    parts = [
-        _send_get(client, file.url_with(version=version["id"], r=r))
-        for version in response.json()["versions"]
-    ]
-    if any(part.status != 200 for part in parts):
-        raise FileReplaced
-    return FetchedFile(tuple(parse_sibling(part.headers, part.body) for part in parts), context)
+    raise client.make_failure(response, f"The response lacks the siblings. {RELEASE_ADVICE}")
 
 
 def _send_get(client: NodeClient, url: str) -> NodeAnswer:

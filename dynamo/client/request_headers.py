@@ -13,10 +13,6 @@ METADATA_MAX = 64
 """The metadata entries that `put` accepts. boto3 cannot read a response with over 100 headers."""
 
 
-class BadContentType(Failure, ValueError):
-    """Also a `ValueError`, which programs for earlier releases may catch."""
-
-
 def format_range(offset: int, length: int | None) -> str:
     """Return the value of a Range header, or "" for the whole file."""
     if length is None:
@@ -47,7 +43,7 @@ def content_headers(
 ) -> dict[str, str]:
     if content_type and re.search("[\r\n]|[^\0-\xff]", content_type):
         message = f"The content type {content_type!r} must be one line of ASCII, such as image/png."
-        raise BadContentType(message, EXIT_USAGE, "bad_header")
+        raise Failure(message, EXIT_USAGE, "bad_header")
     values = {"Cache-Control": cache_control, "Content-Disposition": content_disposition}
     for name, value in values.items():
         if value and re.search("[\0-\x1f\x7f]", value):

@@ -7,17 +7,17 @@ from contextlib import suppress
 
 from dynamo.client.download import RESTARTS_MAX, Download, FileReplaced, overwritten_error
 from dynamo.client.failure import EXIT_DENIED, Failure
+from dynamo.client.keepalive import post_with_keepalive, with_idempotency_key
 from dynamo.client.multipart import UploadTarget
-from dynamo.client.newer_routes import is_unknown_route, post_with_keepalive, with_idempotency_key
 from dynamo.client.node_client import NodeAnswer
 from dynamo.client.paths import StoredPath
 from dynamo.client.results import stored_headers
 from dynamo.client.upload import Uploader, verify_etag
 from dynamo.client.upload_source import ProgressCallback, StreamSource
 
-_RELAYED_CODES = ("", "too_large", "not_implemented", "concurrent_versions", "bad_body")
+_RELAYED_CODES = ("", "too_large", "not_implemented", "concurrent_versions")
 """Errors of the server's copy that a GET and a PUT may avoid, or explain better. A proxy's error
-has no code, and an older node refuses a new field."""
+has no code."""
 
 _BODY_FIELDS = {"content-type": "content_type", "cache-control": "cache_control"}
 """The headers of the target that replace those of the source."""
@@ -66,7 +66,6 @@ class StoredCopy:
         try:
             return self._copy_on_server(on_progress, "keep")
         except Failure as failure:
-            # Release 0.10.0 would drop attributes, and refuses "keep".
             if not _can_relay(failure):
                 raise
         return self._relay_onto_itself(on_progress)
@@ -91,7 +90,7 @@ class StoredCopy:
     def _can_relay_unanswered(self, failure: Failure) -> bool:
         """Return True if a proxy has brought no response, and the copy has no condition.
 
-        Nodes of release 0.10.0 send no keepalives through a proxy that speaks HTTP/1.0.
+        A proxy that buffers responses withholds the keepalives, and may then time out.
         """
         if self._source == self._target.path or self._target.select_headers(for_completion=True):
             return False
@@ -151,4 +150,4 @@ def _can_relay(failure: Failure) -> bool:
     if failure.ends_all or failure.is_temporary:
         return False
     is_denied = failure.exit_code == EXIT_DENIED
-    return is_denied or is_unknown_route(failure) or failure.code in _RELAYED_CODES
+    return is_denied or failure.code in _RELAYED_CODES

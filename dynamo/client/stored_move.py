@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dynamo.client.failure import Failure
-from dynamo.client.newer_routes import explain_old_node, post_with_keepalive
+from dynamo.client.keepalive import post_with_keepalive
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.paths import StoredPath
 
@@ -22,8 +22,7 @@ def send_move(
         body["overwrite"] = False
     if resume:
         body["resume"] = True
-    with explain_old_node("move files"):
-        return post_with_keepalive(client, target.route_url("move"), body, {})
+    return post_with_keepalive(client, target.route_url("move"), body, {})
 
 
 def require_source_deleted(response: NodeAnswer, target: StoredPath) -> None:

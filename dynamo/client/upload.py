@@ -26,7 +26,6 @@ from dynamo.client.pipe_body import PipeBody
 from dynamo.client.upload_limits import (
     MIB,
     PART_BYTES,
-    UPGRADE_ADVICE,
     UploadLimits,
     check_part_size,
     fetch_limits,
@@ -192,9 +191,6 @@ class Uploader:
         except Failure as failure:
             if failure.code == "digest_mismatch":
                 raise file_changed_error() from None
-            is_too_long = failure.code == "too_large" and failure.subject != "metadata"
-            if is_too_long and not self._limits.multipart:
-                failure.add_advice(UPGRADE_ADVICE)
             raise
 
     def _put_unbuffered(
@@ -225,15 +221,12 @@ class Uploader:
 
     def _put_pipe(self, target: UploadTarget, blocks: Iterable[bytes]) -> NodeAnswer:
         limits = self._limits
-        url = target.url()
         headers = dict(target.headers)
-        if limits.continues_puts:
+        if limits.can_use_parts:
             headers["Prefer"] = "multipart"
-        elif limits.can_use_parts:
-            url = target.url("uploads")  # Balancer files up to release 0.10.0 do not resend this.
         body = PipeBody()
         try:
-            return body.send(blocks, partial(self._put, url, headers=headers))
+            return body.send(blocks, partial(self._put, target.url(), headers=headers))
         except Failure as failure:
             is_interrupted = isinstance(failure, BodyConsumed) or failure.is_temporary
             is_lost = is_interrupted and not body.is_repeatable

@@ -24,22 +24,18 @@ LARGE_CHUNK_BYTES = 4 * MIB
 SMALL_PARTS_BYTES_MAX = 16 * 1024 * MIB
 """The length of a stream after which its parts are large, so that its chunks do not run out."""
 
-UPGRADE_ADVICE = "Upgrade all nodes to 0.10.0 or later, or use an S3 client."
-
 
 class UploadLimits(NamedTuple):
-    """The response of `GET /v1/limits`. The defaults are the most that an older node may accept."""
+    """The response of `GET /v1/limits`. The defaults are for a client that may not see it."""
 
     max_request_bytes: int = 400_000 * MIB
     max_file_bytes: int = 400_000 * MIB
     min_part_bytes: int = PART_BYTES_MIN
     max_parts: int = 1
-    multipart: bool = False
-    continues_puts: bool = False
 
     @property
     def can_use_parts(self) -> bool:
-        return self.multipart and self.max_request_bytes >= self.min_part_bytes
+        return self.max_parts > 1 and self.max_request_bytes >= self.min_part_bytes
 
     def check_size(self, size: int) -> None:
         """Raise `Failure` if no kind of upload takes so many bytes."""
@@ -47,10 +43,9 @@ class UploadLimits(NamedTuple):
         if self.can_use_parts:
             limit = min(self.max_file_bytes, self.max_parts * self.fit_part_size(limit))
         if size > limit:
-            needs_upgrade = not self.multipart and size <= self.max_file_bytes
             raise Failure(
                 f"The file is larger than the {render_size(limit)} that this cluster accepts. "
-                + (UPGRADE_ADVICE if needs_upgrade else "Split it."),
+                "Split it.",
                 code="too_large",
             )
 
@@ -76,7 +71,7 @@ class UploadLimits(NamedTuple):
 
 
 def fetch_limits(client: NodeClient) -> UploadLimits:
-    limits = client.get_json_or_none("/v1/limits", (401, 403, 404, 405)) or {}
+    limits = client.get_json_or_none("/v1/limits", (401, 403)) or {}
     return UploadLimits(**{name: limits[name] for name in UploadLimits._fields if name in limits})
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from dynamo.client.newer_routes import explain_old_node
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paging import list_entries
 from dynamo.client.paths import StoredPath
@@ -14,8 +13,7 @@ from dynamo.client.paths import StoredPath
 def list_versions(client: NodeClient, prefix: StoredPath) -> Iterator[dict[str, Any]]:
     """Yield the versions and delete markers under a prefix, by key and then newest first."""
     url = f"{prefix.bucket_url}/versions"
-    with explain_old_node("list the versions in a folder"):
-        yield from list_entries(client, url, "versions", prefix=prefix.key)
+    yield from list_entries(client, url, "versions", prefix=prefix.key)
 
 
 def list_file_versions(client: NodeClient, file: StoredPath) -> Iterator[dict[str, Any]]:
@@ -45,12 +43,11 @@ def delete_version(
     bypass_governance: bool,
     only_if_old: bool = False,
 ) -> None:
-    """A node before release 0.13.0 refuses `only_if_old` with the code `bad_parameter`."""
+    """Erase a version. With `only_if_old`, the node refuses unless the file has a newer one."""
     url = file.route_url(
         "versions",
         version=version,
         bypass_governance="true" if bypass_governance else None,
         only_if_old="true" if only_if_old else None,
     )
-    with explain_old_node("delete a version"):
-        client.request("DELETE", url)
+    client.request("DELETE", url)

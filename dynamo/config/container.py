@@ -32,7 +32,7 @@ from dynamo.kernel.storage.row_codec import MEMBER_LIST
 MARKER_VARIABLE = "_DYNAMO_CONTAINER"
 
 INITIAL_NODES_VARIABLE = "_DYNAMO_INITIAL_NODES"
-"""The chart's number of pods before it grew. Earlier images would refuse a DYNAMO_ variable."""
+"""The chart's number of pods before it grew. A DYNAMO_ variable would count as a setting."""
 
 HOST_FILE = "container"
 """The file under `secrets/` with the host name of the container that has taken over the volume."""

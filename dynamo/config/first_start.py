@@ -256,8 +256,8 @@ def _refuse_lost_directory(config: Config, folder: SecretFolder) -> None:
     if file is None or not is_file(file) or exists(folder.path / "name"):
         return
     if any(line.startswith(GENERATED_HEADERS) for line in read_text(str(file)).splitlines()):
-        # With the cluster's name in a variable, `init` of release 0.7.0 stored nothing. That
-        # looks exactly like a lost disk, so only the operator can decide.
+        # A directory in which `init` has stored nothing looks exactly like a lost disk, so only
+        # the operator can decide.
         first_start_command = (
             f"(umask 077; mkdir -p {quote(str(folder.path))} && "
             f"echo {quote(config.cluster.name)} > {quote(str(folder.path / 'name'))})"

@@ -165,4 +165,4 @@ class Config(Settings, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Warnings about probable typos (`dynamo.config.suspicious_values`)."""
 
     verbatim: Local[tuple[str, ...]] = ()
-    """The keys that keep their pre-0.4.0 parsing (`dynamo.config.verbatim`)."""
+    """The keys that are read literally (`dynamo.config.verbatim`)."""

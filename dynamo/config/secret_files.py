@@ -82,7 +82,7 @@ def read_secret(
     with path.open("rb") as file:
         data = file.read(FILE_BYTES_MAX)
     try:
-        # For compatibility, valid UTF-8 with NUL bytes is used as is.
+        # A secret may contain NUL bytes, so valid UTF-8 is never taken for UTF-16.
         is_raw = keeps_bom or (b"\0" in data and _is_utf8(data))
         text = data.decode() if is_raw else decode_text(data)
     except ValueError:

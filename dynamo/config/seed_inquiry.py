@@ -1,7 +1,6 @@
 """Blocking, unauthenticated probes of the seeds, run before a new node starts.
 
-A new node does not bootstrap an insecure cluster, but may join an existing one, such as a cluster
-from a release that generated no secrets.
+A new node does not bootstrap an insecure cluster, but may join an existing one.
 """
 
 from __future__ import annotations

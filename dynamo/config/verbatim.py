@@ -72,6 +72,16 @@ def find_unexpanded_settings(
     return {key for key in candidate_keys if needs_legacy_parsing(folder, key)}
 
 
+def format_verbatim_warning(data_dir: Path, key: str, *, is_bom: bool) -> str:
+    """Return the warning about a listed setting, which has a byte order mark or a variable."""
+    effect = "its byte order mark is part of the secret" if is_bom else "${…} is not replaced"
+    return (
+        f"{key}: {effect}, because this node has run with a release before 0.4.0. If it had this "
+        "value then, its data and its cluster may depend on it. If the value is new, delete the "
+        f"line {key} from {data_dir / VERBATIM_FILE}, and start the node again."
+    )
+
+
 def record_verbatim(data_dir: Path, keys: Iterable[str]) -> None:
     """Write the `verbatim` file if it is missing. Call this before the store is created."""
     path = data_dir / VERBATIM_FILE

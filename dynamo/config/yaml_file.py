@@ -35,7 +35,11 @@ from dynamo.config.suspicious_values import (
     is_harmful_typo,
 )
 from dynamo.config.variables import expand_variables
-from dynamo.config.verbatim import VERBATIM_FILE, find_unexpanded_settings, needs_legacy_parsing
+from dynamo.config.verbatim import (
+    find_unexpanded_settings,
+    format_verbatim_warning,
+    needs_legacy_parsing,
+)
 from dynamo.config.yaml_text import parse_yaml, read_text
 from dynamo.kernel.storage.disk.files import suggest_remedy
 from dynamo.runtime.paths import exists, is_dir
@@ -110,12 +114,7 @@ def resolve_config(
 
 def _verbatim_warning(config: Config, key: str) -> str:
     is_bom = key.startswith("secrets/") or key in find_keys_with_bom(config)
-    effect = "its byte order mark is part of the secret" if is_bom else "${…} is not replaced"
-    return (
-        f"{key}: {effect}, because this node has run with a release before 0.4.0. If it had this "
-        "value then, its data and its cluster may depend on it. If the value is new, delete the "
-        f"line {key} from {config.node.data_dir / VERBATIM_FILE}, and start the node again."
-    )
+    return format_verbatim_warning(config.node.data_dir, key, is_bom=is_bom)
 
 
 def _has_data_or_cluster(config: Config) -> bool:

@@ -98,8 +98,6 @@ def _build_parser() -> _Parser:
             default="",
             help=f"simulate {PRESETS[flag].description}",
         )
-    # Release 0.10.0 had this preset. The common plan includes it.
-    presets.add_argument("--moves", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--trace", action="store_true", help="print every simulated event")
     parser.add_argument("--plan", metavar="FILE", help="run a plan that --shrink has saved")
     parser.add_argument(

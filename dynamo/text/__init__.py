@@ -8,7 +8,6 @@
     credentials  common mistakes in access keys and tokens
     keys         access key formats
     releases     release numbers
-    older_nodes  the errors of earlier releases
     urls         webhook and mirror URLs
 
 Parsers raise `ValueError` with a message that continues after the field and value, such as "is not

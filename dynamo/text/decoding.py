@@ -1,11 +1,10 @@
-"""Detects the encoding of text files and bodies, and explains JSON syntax errors.
+"""Decodes text files and bodies, and explains JSON syntax errors.
 
 Notepad may put a byte order mark in front of UTF-8, and `>` in Windows PowerShell writes UTF-16.
 """
 
 from __future__ import annotations
 
-import codecs
 import json
 import re
 from collections.abc import Callable
@@ -13,14 +12,6 @@ from typing import Any
 
 BOM = "\ufeff"
 """The byte order mark."""
-
-_ENCODINGS = (
-    (re.escape(codecs.BOM_UTF32_LE), "utf-32-le"),
-    (re.escape(codecs.BOM_UTF32_BE), "utf-32-be"),
-    (re.escape(codecs.BOM_UTF16_LE) + rb"|[\t-~]\0[\t-~]\0", "utf-16-le"),
-    (re.escape(codecs.BOM_UTF16_BE) + rb"|\0[\t-~]\0[\t-~]", "utf-16-be"),
-)
-"""Patterns that identify UTF-16 and UTF-32 from the first bytes."""
 
 _VARIABLE = re.compile(
     r"\$\{\w.*\}|^(\$[A-Z_]+|%[A-Z_]+%)(?=[/\\:]|$)|\$\([A-Z_]{2,}\)|^\{\{.*\}\}$"
@@ -60,7 +51,7 @@ class BadText(ValueError):
 
 def decode_text(data: bytes) -> str:
     """Decode UTF-8, UTF-16 or UTF-32 and strip the byte order mark, or raise `BadText`."""
-    encoding = next((name for signature, name in _ENCODINGS if re.match(signature, data)), "utf-8")
+    encoding = json.detect_encoding(data)
     try:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:

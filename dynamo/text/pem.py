@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import base64
 import binascii
+import json
 import re
 from typing import NamedTuple
-
-from dynamo.text.decoding import BadText, decode_text
 
 _BEGIN = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----")
 _CERTIFICATES = ("CERTIFICATE", "X509 CERTIFICATE")
@@ -107,11 +106,8 @@ def _missing_block_error(expected: str, label: str, blocks: list[_Block]) -> Val
 
 
 def _read_blocks(data: bytes) -> list[_Block]:
-    try:
-        text = decode_text(data)
-    except BadText:
-        # The text around the blocks may be in any encoding.
-        text = data.decode("latin-1")
+    # The text around the blocks may be in any encoding.
+    text = data.decode(json.detect_encoding(data), "replace")
     if not text.strip():
         raise ValueError("is empty; give a PEM file")
     # PEM passed through a variable or JSON may have escaped line breaks.

@@ -84,10 +84,7 @@ def add_up_orphans(problems: list[Json]) -> list[Json]:
 def make_unknown_problem(node: str, state: str) -> Json:
     """Return the problem of a node that is up, but whose report is missing."""
     severity = "note"
-    if state == "older":
-        reason = "An older release passes on no problems between nodes."
-        remedy = f"Finish the upgrade, or run `dynamo doctor` where it reaches {node} directly."
-    elif state == "pending":
+    if state == "pending":
         reason = "It has not been asked yet."
         remedy = "Check again in a few seconds."
     else:

@@ -82,7 +82,7 @@ def test_joining_node_shows_transfer_progress(show: Open) -> None:
     assert "about 40 s left" in page.text("h1")
     # A note, such as a paused task, does not hide how far the change is.
     cluster.paused.add("scrub")
-    cluster.publish("problems", cluster.problems())
+    cluster.publish("health", cluster.problems())
     page.wait("document.querySelector('.headline summary')?.innerText === '1 more'")
     assert page.text("h1").startswith("n6 is joining")
 

@@ -101,7 +101,7 @@ def test_a_node_of_another_version_offers_to_load_the_page_again(show: Open) -> 
     cluster = MadeUpCluster(3)
     page = show(cluster)
     page.wait("document.querySelector('.nodes td')")
-    cluster.publish("hello", {"node": "n1", "version": "0.3.0", "cluster": "demo"})
+    cluster.publish("hello", {"node": "n1", "version": "1.1.0", "cluster": "demo"})
     page.wait("document.querySelector('.notice')?.innerText.startsWith('n1 runs another version')")
 
 

@@ -18,7 +18,7 @@ INTERCEPT = """window.sent = [], (real => window.fetch = (path, options) => {
 })(fetch)"""
 """Records the deletes, and passes each bulk request to a function that may send it."""
 
-AS_OLDER_NODE = """async () => Response.json({code: "method_not_allowed"}, {status: 405})"""
+AS_REFUSING_PROXY = """async () => new Response("", {status: 405})"""
 HOLD_RESPONSE = """async send => {
   const response = await send();
   await new Promise(resolve => (window.release = resolve));
@@ -55,8 +55,8 @@ def test_files_and_folders_are_deleted_in_batches(show: Open) -> None:
     assert list_keys(cluster) == []
 
 
-def test_an_older_node_gets_single_deletes(show: Open) -> None:
-    cluster, page = open_files(show, AS_OLDER_NODE, *KEYS)
+def test_single_deletes_follow_a_bulk_request_that_a_proxy_refuses(show: Open) -> None:
+    cluster, page = open_files(show, AS_REFUSING_PROXY, *KEYS)
     delete_all(page)
     page.wait_for_text("Deleted 5 files")
     assert list_keys(cluster) == []

@@ -44,11 +44,8 @@ STALLED_SECOND_PAGE = """(real => window.fetch = (path, options) => (/start_afte
 RECORD_TIMEOUTS = """window.timeouts = [], (real => window.setTimeout = (call, ms) =>
   (timeouts.push(ms), real(call, ms)))(setTimeout)"""
 
-OLDER_NODE = """(real => window.fetch = (path, options) =>
-  real(path.replace("v1/limits", "v1/unknown"), options))(fetch)"""
-
-WITHOUT_DOWNLOAD_NAMES = """(real => window.fetch = (path, options) =>
-  real(path, {...options, body: options.body?.replace("download_name", "unknown")}))(fetch)"""
+HIDDEN_LIMITS = """(real => window.fetch = async (path, options) =>
+  path === "v1/limits" ? Response.json({}, {status: 403}) : real(path, options))(fetch)"""
 
 
 class Bucket:
@@ -175,13 +172,13 @@ async def test_a_cancelled_upload_leaves_no_parts(bucket, tmp_path):
 
 
 @pytest_twisted.ensureDeferred
-async def test_an_oversized_file_is_refused_unsent_unless_the_node_is_older(bucket, tmp_path):
+async def test_an_oversized_file_is_refused_unsent_unless_the_limits_are_hidden(bucket, tmp_path):
     page = bucket.open()
     page.js("void Object.defineProperty(File.prototype, 'size', {value: 1e15})")
     page.choose(write_file(tmp_path / "huge", 1))
     expect(page, "This file has 1.0 PB, and the store takes at most")
     assert [url for url in page.requested if "huge" in url] == []
-    page.js(OLDER_NODE)
+    page.js(HIDDEN_LIMITS)
     page.click_button("Retry")
     page.wait("document.querySelector('[data-name=huge]')")
 
@@ -379,10 +376,10 @@ async def test_the_target_of_a_move_is_picked_without_typing(bucket):
     assert await bucket.list_field("key", "objects") == ["c", *moved_keys]
 
 
-@pytest.mark.parametrize("user", ["owner", "owner of an older node", "anonymous"])
+@pytest.mark.parametrize("user", ["owner", "anonymous"])
 @pytest_twisted.ensureDeferred
 async def test_a_download_has_the_name_of_the_file(bucket, tmp_path, user):
-    bucket.name = user.replace(" ", "-")
+    bucket.name = user
     settings = {"public": "list"} if user == "anonymous" else {"conflicts": "latest"}
     await put(bucket.node, f"buckets/{bucket.name}", settings)
     headers = {**AS_OWNER, "Content-Disposition": 'attachment; filename="invoice.bat"'}
@@ -393,8 +390,6 @@ async def test_a_download_has_the_name_of_the_file(bucket, tmp_path, user):
         page.go(f"{bucket.node.url_for('n1')}/#/files/{bucket.name}/in/")
     else:
         bucket.open("in/")
-    if "older" in user:
-        page.js(WITHOUT_DOWNLOAD_NAMES)
     press(page, "[data-name='in/avatar.png'] a")
     page.call("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
     press(page, ".details a[download]")

@@ -59,10 +59,6 @@ def test_ls_and_list_and_rm_and_remove_work_in_every_group() -> None:
     assert " disk" in dict(groups)
 
 
-def test_bucket_create_alias_is_accepted(store: ScriptedNode) -> None:
-    assert "already" in run_command("bucket", "create", "photos", url=store.url).stderr
-
-
 def test_bucket_make_does_not_reset_an_existing_bucket(store: ScriptedNode) -> None:
     result = run_command("bucket", "make", "photos", url=store.url)
     assert (result.exit_code, store.requests("PUT")) == (1, [])
@@ -71,7 +67,9 @@ def test_bucket_make_does_not_reset_an_existing_bucket(store: ScriptedNode) -> N
 def test_set_keeps_the_other_properties(store: ScriptedNode) -> None:
     assert run_command("bucket", "set", "photos", "--r", "2", url=store.url).exit_code == 0
     assert run_command("bucket", "set", "photos", "--w", "1", url=store.url).exit_code == 0
-    assert sent(store, "PUT")[-1] == {"r": 2, "w": 1, "conflicts": "siblings"}
+    assert sent(store, "PUT")[-1] == {"w": 1}
+    bucket = json.loads(run_command("bucket", "show", "photos", "--json", url=store.url).stdout)
+    assert (bucket["r"], bucket["w"]) == (2, 1)
     assert run_command("bucket", "set", "photos", url=store.url).exit_code == 2
     assert run_command("bucket", "set", "nix", "--w", "1", url=store.url).exit_code == 3
 
@@ -84,7 +82,7 @@ def test_bucket_set_can_unset_properties(store: ScriptedNode) -> None:
     usual = [word for name in ("--n", "--r", "--w", "--quorum") for word in (name, "default")]
     args = ("bucket", "set", "photos", *usual, "--max", "none")
     assert run_command(*args, url=store.url).exit_code == 0
-    assert sent(store, "PUT") == [{**dict.fromkeys(now), "conflicts": "latest"}]
+    assert sent(store, "PUT") == [dict.fromkeys(now.keys() - {"conflicts"})]
 
 
 @pytest.mark.parametrize("args", [["--n", "0"], ["--w", "some"], ["--conflicts", "none"]])
@@ -248,14 +246,6 @@ def test_a_change_that_lacks_votes_is_not_retried(store: ScriptedNode) -> None:
     assert result.stderr.endswith("\nStart n4.\n")
 
 
-def test_an_older_release_removes_only_one_node_at_a_time(store: ScriptedNode) -> None:
-    store.members += [member(name, liveness="dead") for name in ("n2", "n3")]
-    unknown = problem(404, "no_such_member", "The ring has no member named 'n2,n3'.")
-    store.prepare("GET /v1/ring/plan", unknown)
-    result = run_command("ring", "remove", "n2", "n3", "--yes", url=store.url)
-    assert (result.exit_code, "only one node at a time" in result.stderr) == (1, True)
-
-
 def test_unknown_node_is_not_found(store: ScriptedNode) -> None:
     for verb in ("leave", "remove", "replace", "cancel"):
         result = run_command("ring", verb, "n9", url=store.url)
@@ -280,13 +270,10 @@ def test_replace_prints_the_configuration_of_the_new_node(store: ScriptedNode) -
     assert run_command("ring", "replace", "n1", url=store.url).exit_code == 1
 
 
-@pytest.mark.parametrize(("release", "is_set"), [("0.9.0", False), ("0.10.0", True)])
-def test_replace_sets_join_only_if_the_members_know_it(
-    store: ScriptedNode, release: str, is_set: bool
-) -> None:
-    store.members[:] = [member("n1", version=release), member("n3", liveness="dead")]
+def test_replace_sets_join_only(store: ScriptedNode) -> None:
+    store.members.append(member("n3", liveness="dead"))
     output = run_command("ring", "replace", "n3", url=store.url).stdout
-    assert ("join_only: true" in output) == is_set
+    assert "join_only: true" in output
 
 
 def test_replace_prints_the_shared_settings_and_names_the_secrets(store: ScriptedNode) -> None:
@@ -305,15 +292,6 @@ def test_replace_prints_the_shared_settings_and_names_the_secrets(store: Scripte
     assert read_shared_settings(build(yaml.safe_load("\n".join(lines)))) == expected
     assert "Add cluster.secret and cluster.metrics_token," in output
     assert not re.search("known to all|scraper", output)
-
-
-def test_replace_keeps_the_keys_of_an_older_release(store: ScriptedNode) -> None:
-    store.prepare("GET /v1/cluster/settings", Reply(404, {}))
-    store.cluster["access"] = "keys"
-    store.members.append(member("n3", liveness="dead"))
-    output = run_command("ring", "replace", "n3", url=store.url).stdout
-    assert '\n    access: "keys"\n' in output
-    assert "does not report its settings" in output
 
 
 def test_cancel_lets_a_node_stay(store: ScriptedNode) -> None:

@@ -23,7 +23,7 @@ from tests.support.scripted_node import (
 )
 
 CAT = "GET /v1/buckets/photos/objects/cat%2Ejpg"
-NO_ROUTE = problem(404, "no_such_route", "Nothing is served here.")
+PROXY_REFUSAL = Reply(405)
 PUT_CAT = "PUT /v1/buckets/photos/objects/cat%2Ejpg"
 
 
@@ -79,7 +79,7 @@ def test_names_of_downloads(store: ScriptedNode, args: list[str], written: list[
 
 @pytest.mark.parametrize(
     "refusal",
-    [NO_ROUTE, problem(403, "access_denied", "No."), problem(413, "too_large", "No."), Reply(405)],
+    [problem(403, "access_denied", "No."), problem(413, "too_large", "No."), PROXY_REFUSAL],
 )
 def test_a_copy_that_the_server_refuses_passes_through_the_client(
     store: ScriptedNode, refusal: Reply
@@ -98,7 +98,7 @@ def test_a_copy_that_the_server_refuses_passes_through_the_client(
 
 
 def test_one_of_several_versions_can_replace_all(store: ScriptedNode) -> None:
-    store.prepare("POST /v1/buckets/photos/copy/cat", NO_ROUTE)
+    store.prepare("POST /v1/buckets/photos/copy/cat", PROXY_REFUSAL)
     store.prepare("GET /v1/buckets/photos/objects/cat", file_reply(b"meow"))
     store.prepare("PUT /v1/buckets/photos/objects/cat", Reply(200, {"etag": ""}))
     args = ("cp", "photos/cat", "photos/cat", "--version", "n1.2")

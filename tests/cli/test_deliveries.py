@@ -11,7 +11,7 @@ from tests.support.scripted_node import NOW, Reply, ScriptedNode, run_command
 def status_lines(store: ScriptedNode, deliveries, *options: str) -> list[str]:
     told = {"deliveries": msgspec.to_builtins(deliveries)}
     store.prepare("GET /v1/deliveries", Reply(200, told))
-    return run_command("status", *options, url=store.url).stdout.splitlines()[3:]
+    return run_command("status", *options, url=store.url).stdout.splitlines()[3:-1]
 
 
 def test_status_lists_deliveries_and_says_what_fails(store: ScriptedNode) -> None:

@@ -203,12 +203,12 @@ def test_no_clobber_keeps_a_file_that_appears_during_a_download(box, monkeypatch
 
 
 @pytest.mark.parametrize(
-    "source", ["./in/a", "-", "box/in/a", "box/f.jpg", "old node", "old node, itself"]
+    "source", ["./in/a", "-", "box/in/a", "box/f.jpg", "relayed", "relayed, itself"]
 )
 def test_cp_sets_headers(box, source):
     put(box, "f.jpg", b"1", {"cache-control": "old"})
-    if source.startswith("old node"):
-        box.prepare("POST /v1/buckets/box/copy/f%2Ejpg", problem(400, "bad_body", "No."))
+    if source.startswith("relayed"):
+        box.prepare("POST /v1/buckets/box/copy/f%2Ejpg", problem(403, "access_denied", "No."))
         source = "box/f.jpg" if source.endswith("itself") else "box/in/a"
     run(box, f"cp {source} box/f.jpg --content-type a/b --cache-control no-store", data=b"1")
     file = box.real.ask("GET", f"{LISTING}/f.jpg", port=API_PORT)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dynamo import __version__
 from tests.support.scripted_node import ScriptedNode, member, run_command
 
 
@@ -12,15 +13,19 @@ def add_host(store: ScriptedNode, **second) -> None:
 
 def rows(store: ScriptedNode, *options: str) -> list[str]:
     lines = run_command("status", *options, url=store.url).stdout.splitlines()
-    return [" ".join(line.split()) for line in lines[1:]]
+    return [" ".join(line.split()) for line in lines[1:] if not line.startswith("Last backup")]
 
 
 def test_status_has_one_row_for_a_host_and_its_processes_on_request(store: ScriptedNode) -> None:
     add_host(store, liveness="dead")
     head = "NODE ZONE STATE DISK REPLICAS HINTS VERSION PROCESSES"
-    host = "n2 z1 1 of 2 processes down – 30 – – 2"
+    host = f"n2 z1 1 of 2 processes down – 30 – {__version__} 2"
     assert rows(store) == [head, host, "n1 is healthy (--all lists all nodes)"]
-    assert rows(store, "--processes")[2:] == [host, "n2 healthy – 10 – –", "n2/2 down – 20 – –"]
+    assert rows(store, "--processes")[2:] == [
+        host,
+        f"n2 healthy – 10 – {__version__}",
+        f"n2/2 down – 20 – {__version__}",
+    ]
 
 
 def test_wait_waits_for_every_process(store: ScriptedNode) -> None:

@@ -29,7 +29,7 @@ from tests.support.scripted_node import Reply, problem
 
 __all__ = ["box"]
 
-NO_ROUTE = problem(405, "method_not_allowed", "No.")
+PROXY_REFUSAL = Reply(405)
 DENIED = problem(403, "access_denied", "No.")
 
 
@@ -128,12 +128,12 @@ def test_rm_goes_on_after_a_missing_argument(box):
     assert list(box.files("box")) == ["in/b.tmp", "in/sub.d"]
 
 
-@pytest.mark.parametrize("is_old_node", [False, True])
-def test_rm_deletes_a_folder_in_batches(box, is_old_node):
-    if is_old_node:
-        box.prepare(f"DELETE {LISTING}", NO_ROUTE)
+@pytest.mark.parametrize("is_bulk_refused", [False, True])
+def test_rm_deletes_a_folder_in_batches(box, is_bulk_refused):
+    if is_bulk_refused:
+        box.prepare(f"DELETE {LISTING}", PROXY_REFUSAL)
     assert outcomes(box, "rm -ry box/in") == dict.fromkeys(FILES, "deleted")
-    assert len(box.requests("DELETE")) == 1 + len(FILES) * is_old_node
+    assert len(box.requests("DELETE")) == 1 + len(FILES) * is_bulk_refused
     assert box.files("box") == {}
 
 
@@ -158,7 +158,7 @@ def test_only_the_cluster_makes_a_job_give_up(
     box, monkeypatch, line, route, reply, status, gives_up
 ):
     monkeypatch.setattr(report, "FAILURES_MAX", 2)
-    box.prepare(f"DELETE {LISTING}", NO_ROUTE)
+    box.prepare(f"DELETE {LISTING}", PROXY_REFUSAL)
     for name in ("a", "b%2Etmp"):
         box.prepare(f"{route}%2F{name}", reply)
     results = outcomes(box, f"{line} -r --jobs 1", status)
@@ -248,9 +248,9 @@ def test_a_repeat_finishes_a_move_without_clobbering(box, monkeypatch, source, i
         run(box, "mv box/out/c box/in/sub/")
 
 
-def test_an_older_node_keeps_the_source_of_an_equal_target(box):
+def test_a_key_that_may_not_resume_keeps_the_source_of_an_equal_target(box):
     put(box, "a", FILES["a"])
-    box.prepare("POST /v1/buckets/box/move/a", problem(400, "bad_body", "Unknown field."))
+    box.prepare("POST /v1/buckets/box/move/a", problem(403, "access_denied", "No."))
     assert outcomes(box, "mv --no-clobber box/in/a box/") == {"a": "exists"}
 
 

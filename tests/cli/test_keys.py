@@ -101,7 +101,7 @@ def test_a_key_is_found_by_its_name_and_revoked(store: ScriptedNode) -> None:
     store.prepare("GET /v1/keys", Reply(200, {"keys": keys}))
     told = {"id": "DK1", "known_to": ["n1", "n2"], "unknown_to": ["n3"]}
     store.prepare("DELETE /v1/keys/DK1", Reply(200, told))
-    result = run_command("key", "revoke", "backup", "--yes", url=store.url)
+    result = run_command("key", "rm", "backup", "--yes", url=store.url)
     assert result.stderr == (
         "Warning: Revoke the key backup (DK1)? Its clients will lose access. Confirmed by --yes.\n"
         "n1 and n2 reject the key from now on. "

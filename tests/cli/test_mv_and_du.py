@@ -10,7 +10,6 @@ from click.testing import Result
 
 from dynamo.cli.removal import old_versions
 from dynamo.client import Client
-from tests.cli.test_cp import NO_ROUTE
 from tests.client.test_library import write_siblings
 from tests.support.scripted_node import Reply, ScriptedNode, problem, run_command
 
@@ -85,14 +84,10 @@ def test_a_repeat_finishes_a_move(store: ScriptedNode) -> None:
     assert store.files() == {"n/a/1": b"1", "n/b/2": b"2", "n/b/3": b"3"}
 
 
-@pytest.mark.parametrize(
-    ("reply", "message"),
-    [(NO_ROUTE, "too old to move"), (Reply(200, {"source_deleted": False}), "so it stays")],
-)
-def test_a_source_that_stays_is_a_failure(store: ScriptedNode, reply: Reply, message: str) -> None:
+def test_a_source_that_stays_is_a_failure(store: ScriptedNode) -> None:
     store.fill({"a": b"1"})
-    store.prepare("POST /v1/buckets/photos/move/b", reply)
-    assert message in dynamo(store, "mv photos/a photos/b", 1).stderr
+    store.prepare("POST /v1/buckets/photos/move/b", Reply(200, {"source_deleted": False}))
+    assert "so it stays" in dynamo(store, "mv photos/a photos/b", 1).stderr
     assert store.files() == {"a": b"1"}
 
 
@@ -197,22 +192,8 @@ def test_rm_spares_an_old_version_whose_id_a_write_could_take(store: ScriptedNod
     assert (count_old_versions(store), store.files("docs")) == (0, {"f": b"paused"})
 
 
-@pytest.fixture(params=["new node", "node of 0.12.0"])
-def any_store(request, store: ScriptedNode, monkeypatch) -> ScriptedNode:
-    answer = store.answer
-
-    def answer_as_old_node(seen):
-        is_unknown = "only_if_old" in seen.query
-        return problem(400, "bad_parameter", "No such parameter.") if is_unknown else answer(seen)
-
-    if request.param != "new node":
-        monkeypatch.setattr(store, "answer", answer_as_old_node)
-    return store
-
-
 @pytest.mark.parametrize("newest", ["marker", "version"])
-def test_rm_keeps_a_version_that_has_become_current(any_store, monkeypatch, newest) -> None:
-    store = any_store
+def test_rm_keeps_a_version_that_has_become_current(store, monkeypatch, newest) -> None:
     make_versioned_bucket(store)
     for data in (b"1", b"2"):
         dynamo(store, "cp - docs/f", data=data)
@@ -229,8 +210,7 @@ def test_rm_keeps_a_version_that_has_become_current(any_store, monkeypatch, newe
     assert (store.files("docs"), count_old_versions(store)) == ({"f": b"2"}, 0)
 
 
-def test_rm_keeps_a_write_that_has_taken_the_id_null(any_store, monkeypatch) -> None:
-    store = any_store
+def test_rm_keeps_a_write_that_has_taken_the_id_null(store, monkeypatch) -> None:
     dynamo(store, "bucket make docs --s3")
     dynamo(store, "cp - docs/f", data=b"1")
     dynamo(store, "bucket set docs --versioning on")
@@ -339,23 +319,23 @@ def test_names_with_dots_stay_usable(store: ScriptedNode) -> None:
     assert store.files() == {"./g": b"1", "a/f": b"2"}
 
 
-@pytest.mark.parametrize("is_old_node", [False, True])
-def test_a_copy_onto_itself_warns_and_keeps_tags(store: ScriptedNode, is_old_node: bool) -> None:
+@pytest.mark.parametrize("is_relayed", [False, True])
+def test_a_copy_onto_itself_warns_and_keeps_tags(store: ScriptedNode, is_relayed: bool) -> None:
     store.fill({"f": b"stored"})
     Path("photos").mkdir()
     Path("photos/f").write_bytes(b"local")
-    if is_old_node:
-        store.prepare("POST /v1/buckets/photos/copy/f", problem(400, "bad_body", "Not keep."))
+    if is_relayed:
+        store.prepare("POST /v1/buckets/photos/copy/f", problem(403, "access_denied", "No."))
     with Client(store.url) as client:
         client.set_tags("photos", "f", {"a": "b"})
         version = client.stat("photos", "f").version
         warnings = dynamo(store, "cp photos/f s3://photos/").stderr
         assert "write ./photos/f" in warnings
-        assert ("uploaded again" in warnings) == is_old_node
+        assert ("uploaded again" in warnings) == is_relayed
         assert client.stat("photos", "f").version != version
         version = client.stat("photos", "f").version
         warnings = dynamo(store, f"cp --version {version} s3://photos/f photos/").stderr
-        assert bool(warnings) == is_old_node
+        assert bool(warnings) == is_relayed
         assert client.tags("photos", "f") == {"a": "b"}
 
 

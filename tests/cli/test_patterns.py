@@ -1,14 +1,9 @@
-"""The grammar of `--exclude`, and its comparison with that of release 0.11.0."""
+"""The grammar of `--exclude`."""
 
 from __future__ import annotations
 
-import json
 import re
 import shlex
-from collections import Counter
-from fnmatch import fnmatchcase
-from pathlib import Path
-from random import Random
 
 import pytest
 
@@ -16,7 +11,6 @@ from dynamo.cli.copying.exclusions import Exclusions
 from dynamo.client.failure import Failure
 from dynamo.client.paths import StoredPath
 from tests.support.processes import ROOT
-from tests.support.releases import BY_NAME, run_python
 
 
 def is_excluded(exclusions, source, name):
@@ -184,67 +178,3 @@ def test_an_alternative_that_names_the_only_source_is_not_hidden_by_another():
 
 def test_a_pattern_that_matches_inside_the_only_source_may_also_name_it():
     assert check_only_source("keep/", "a", "keep/b", "z") == []
-
-
-_OLD_MATCHER = """
-import json, os, sys
-from dynamo.cli.copying.exclusions import Exclusions
-from dynamo.client.paths import StoredPath
-os.chdir(sys.argv[1])
-results = []
-for pattern, count, source, name in json.load(open("cases.json")):
-    source = StoredPath(*source) if isinstance(source, list) else source
-    exclusions = Exclusions([pattern], count)
-    is_covered = exclusions.covers_source(source, is_folder=name is not None)
-    results.append(is_covered or (name is not None and exclusions.covers(source, name)))
-print(json.dumps(results))
-"""
-_NAMES = ["a", "b", "ab", "a.log", "[a]", "[^a]", "{a,b}", "a\\b", "^"]
-_GLOBS = [*_NAMES, "a", "b", "*", "*", "**", "?", "a*", "*.log", "[ab]", "[!a]*"]
-
-
-def make_case(random):
-    def make_path(names):
-        return "/".join(random.choices(names, k=random.randint(1, 3)))
-
-    source = make_path(["a", "b", "[a]"])
-    name = random.choice([None, make_path(_NAMES), make_path(_NAMES)])
-    here = f"{Path.cwd()}/"
-    if random.random() < 0.5:
-        spelled = f"a/{source}"
-        source = ["a", source + "/" * (name is not None)]
-    else:
-        spelled, source = source, random.choice(["./", here]) + source
-    start = random.choice(["", "", "", "/", "./", f"{spelled}/", f"s3://{spelled}/", here])
-    pattern = start + make_path(_GLOBS) + random.choice(["", "", "/"])
-    return pattern, random.randint(1, 2), source, name
-
-
-def name_correction(pattern, source_count, source, name):
-    """Return the wrong result of release 0.11.0 that excuses less protection, or None."""
-    if re.search(r"\[\^.+\]", pattern):
-        return "[^a] matched a and ^, instead of all other characters"
-    if re.match(r"(\*\*/)?\*/[*?]", pattern):
-        return "*/* matched files that lie in no subfolder"
-    if re.fullmatch(r"\.?/(\*\*/)?[^/]+/?", pattern) and name and "/" in name:
-        return "/*.log matched files in subfolders"
-    is_only_folder = source_count == 1 and isinstance(source, str) and name is not None
-    if is_only_folder and fnmatchcase(f"{Path(source).name}/", pattern.replace("[", "[[]")):
-        return "shop/ matched the only source ./shop"
-    return None
-
-
-@pytest.mark.long
-def test_no_pattern_protects_less_than_in_release_0_11_0():
-    random = Random(0)
-    cases = [make_case(random) for _ in range(20_000)]
-    Path("cases.json").write_text(json.dumps(cases))
-    results = json.loads(run_python(BY_NAME["0.11.0"].code, "-c", _OLD_MATCHER, str(Path.cwd())))
-    corrections = Counter()
-    for case, was_excluded in zip(cases, results, strict=True):
-        pattern, source_count, source, name = case
-        if was_excluded and not is_excluded(Exclusions([pattern], source_count), source, name):
-            assert name_correction(*case), case
-            corrections[name_correction(*case)] += 1
-    assert len(corrections) == 4, corrections
-    assert sum(results) > 2000

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.cli.removal.rules import can_be_replaced, is_locked, is_still_old, select_old_versions
+from dynamo.cli.removal.rules import can_be_replaced, is_locked, select_old_versions
 
 
 def make_entries(key, kinds):
@@ -26,7 +26,6 @@ def make_entries(key, kinds):
 def test_only_a_readable_successor_makes_a_version_old(kinds, old_ids):
     entries = make_entries("f", kinds)
     assert "".join(entry["id"] for entry in select_old_versions(entries)) == old_ids
-    assert "".join(e["id"] for e in entries if is_still_old(e["id"], entries, "on")) == old_ids
 
 
 def test_a_successor_belongs_to_the_same_file():
@@ -37,17 +36,11 @@ def test_a_version_that_a_later_page_lists_as_latest_is_not_old():
     assert list(select_old_versions(make_entries("f", "m") + make_entries("f", "v"))) == []
 
 
-def test_a_version_beyond_the_first_page_needs_a_readable_one_on_it():
-    assert is_still_old("9", make_entries("f", "uv"), "on")
-    assert not is_still_old("9", make_entries("f", "uu"), "on")
-
-
 @pytest.mark.parametrize("versioning", ["on", "paused", "off"])
 @pytest.mark.parametrize("version_id", ["null", "9"])
 def test_a_write_can_replace_the_id_null_unless_versioning_is_on(version_id, versioning):
     is_safe = version_id == "9" or versioning == "on"
     assert can_be_replaced(version_id, versioning) is not is_safe
-    assert is_still_old(version_id, make_entries("f", "v"), versioning) is is_safe
 
 
 @pytest.mark.parametrize(

@@ -31,11 +31,11 @@ NOTE = {**SHORT, "code": "joining", "severity": "note", "says": "n4 is joining."
 
 
 def make_trouble(store: ScriptedNode) -> None:
-    """Let n3 be away. n1 runs a new release, n2 an old one."""
-    store.members[0] |= {"version": "0.2.0", "disk": {"size": 1000, "free": 700}, "hints": 412}
+    """Let n3 be away."""
+    store.members[0] |= {"version": "1.0.0", "disk": {"size": 1000, "free": 700}, "hints": 412}
     store.members += [
-        member("n2", api=store.members[0]["api"]),
-        member("n3", liveness="dead", zone="z3"),
+        member("n2", api=store.members[0]["api"], version=None),
+        member("n3", liveness="dead", zone="z3", version=None),
     ]
     store.problems = [SHORT, AWAY]
 
@@ -60,6 +60,7 @@ def test_status_shows_who_is_down_and_what_to_do(store: ScriptedNode) -> None:
         "NODE  ZONE  STATE          DISK  REPLICAS  HINTS  VERSION\n"
         "n3    z3    down for 41 s     –     8,160      –  –\n"
         "n1 and n2 are healthy (--all lists all nodes)\n"
+        "Last backup: none recorded.\n"
         "What to do:\n"
         "  Start n3 again.\n"
         "  Or:\n"
@@ -69,7 +70,8 @@ def test_status_shows_who_is_down_and_what_to_do(store: ScriptedNode) -> None:
 
 @pytest.mark.parametrize(("tolerance", "text"), TOLERANCE_TEXTS)
 def test_status_says_how_many_nodes_may_stop(store: ScriptedNode, tolerance, text: str) -> None:
-    store.prepare("GET /v1/problems", Reply(200, {"problems": [], "tolerance": tolerance}))
+    report = {"problems": [], "tolerance": tolerance, "nodes": []}
+    store.prepare("GET /v1/cluster/health", Reply(200, report))
     assert run_command("status", url=store.url).stdout.splitlines()[1] == text
 
 
@@ -78,11 +80,10 @@ def test_status_shows_the_tolerated_failures_and_the_automatic_rebuild(store: Sc
     store.members.append(member("n2", api=store.members[0]["api"]))
     due = {**NOTE, "code": "rebuild_due", "about": "cluster", "says": "It begins in 9 s."}
     tolerance = {"durability": 1, "availability": 0}
-    store.prepare(
-        "GET /v1/problems",
-        Reply(200, {"problems": [AWAY, due], "tolerance": tolerance}),
-        Reply(200, {"problems": [{**due, "says": "It begins in 8 s."}]}),
-    )
+    nodes = [{"name": "n2", "state": "unreachable"}]
+    report = {"problems": [AWAY, due], "tolerance": tolerance, "nodes": nodes}
+    store.prepare("GET /v1/cluster/health", Reply(200, report))
+    store.problems = [{**due, "says": "It begins in 8 s."}]
     lines = run_command("status", url=store.url).stdout.splitlines()
     assert lines[1] == "Requests may fail if a node stops. Data survives the loss of 1 node."
     assert [line for line in lines if "begins" in line] == ["It begins in 9 s."]
@@ -97,21 +98,20 @@ def test_status_names_each_setting_that_differs(store: ScriptedNode) -> None:
     assert says in result.stdout
 
 
-def test_status_shows_a_dash_for_fields_an_older_node_omits(store: ScriptedNode) -> None:
+def test_status_shows_a_dash_for_unknown_values(store: ScriptedNode) -> None:
     make_trouble(store)
     lines = run_command("status", "--all", url=store.url).stdout.splitlines()
-    assert lines[2].split() == ["n1", "z1", "healthy", "30", "%", "8,160", "412", "0.2.0"]
+    assert lines[2].split() == ["n1", "z1", "healthy", "30", "%", "8,160", "412", "1.0.0"]
     assert lines[3].split() == ["n2", "z1", "healthy", "–", "8,160", "–", "–"]
 
 
 def test_members_are_asked_for_their_own_problems(store: ScriptedNode) -> None:
-    """A node does not know the disks of others."""
+    """The command may reach a member that the queried node cannot."""
+    store.unreachable.add("n2")
     store.members.append(member("n2", api=store.members[0]["api"]))
     own = {**BAD, "about": "n2", "says": "The disk of n2 is full."}
     others = {**AWAY, "about": "n1", "says": "n1 is down."}
-    store.prepare(
-        "GET /v1/problems", Reply(200, {"problems": []}), Reply(200, {"problems": [own, others]})
-    )
+    store.prepare("GET /v1/problems", Reply(200, {"problems": [own, others]}))
     result = run_command("status", url=store.url)
     assert result.exit_code == 11
     assert result.stdout.startswith("demo: The disk of n2 is full.\n")
@@ -122,7 +122,7 @@ def test_members_are_asked_for_their_own_problems(store: ScriptedNode) -> None:
     ("args", "path"),
     [
         (["status"], "/v1/cluster"),
-        (["doctor"], "/v1/problems"),
+        (["doctor"], "/v1/cluster/health"),
         (["wait"], "/v1/cluster"),
         (["where", "photos/cat"], "/v1/ring/photos/cat"),
         (["ls"], "/v1/buckets"),
@@ -133,6 +133,8 @@ def test_members_are_asked_for_their_own_problems(store: ScriptedNode) -> None:
 )
 def test_json_prints_the_raw_response(store: ScriptedNode, args: list[str], path: str) -> None:
     told = b'{ "problems": [],"cluster":"demo","node" :"n1","members": [], "objects": [],'
+    told += b'"nodes": [], "change": null, "evicted": [], "evicted_members": [],'
+    told += b'"mismatched": [], "paused_transfers": [],'
     told += b'"prefixes": [], "replicas": [{"versions": [1]}], "new": "\xc3\xa4", "x": 1.50 }'
     store.prepare(f"GET {path}", Reply(200, told))
     result = run_command(*args, "--json", url=store.url)
@@ -196,8 +198,10 @@ def test_wait_ends_when_nothing_is_left_to_do(store: ScriptedNode) -> None:
         cluster(moving),
         cluster(),
     )
+    store.unreachable = {"n1", "n2"}
     starting = problem(503, "", "It asks the other members.")
-    store.prepare("GET /readyz", Reply(200), starting, Reply(200))
+    # The first two checks look for the cause of the hints.
+    store.prepare("GET /readyz", *[Reply(200)] * 3, starting, Reply(200))
     time = FakeTime()
     result = run_command("wait", url=store.url, time=time)
     assert (result.exit_code, len(time.slept)) == (0, 5)
@@ -252,6 +256,7 @@ def test_wait_waits_for_a_new_node_to_write_its_certificate_authority(store, tmp
 
 def test_wait_notices_a_killed_node_before_the_others_do(store: ScriptedNode) -> None:
     store.members.append(member("n2", api="127.0.0.1:1"))
+    store.unreachable.add("n2")
     result = run_command("wait", "--timeout", "1", url=store.url)
     assert (result.exit_code, "n2 is not ready. It is not running." in result.stderr) == (1, True)
 
@@ -306,32 +311,23 @@ def test_watch_asks_for_the_events_that_a_stream_leaves_out(store: ScriptedNode)
     assert run_command("watch", url=store.url).stdout == "today 07:00:01  1!\ntoday 07:00:02  2!\n"
 
 
-def test_watch_needs_a_node_with_events(store: ScriptedNode) -> None:
-    store.prepare("GET /v1/events", problem(404, "no_such_route", "There is nothing here."))
-    result = run_command("watch", url=store.url)
-    assert (result.exit_code, result.stderr) == (
-        3,
-        "This node runs an older release, which has no events.\n",
-    )
-
-
 @pytest.mark.parametrize(
     ("version", "options", "is_shown"),
     [
-        ("0.8.0", (), False),
+        ("1.0.0", (), False),
         (None, (), False),
-        ("0.8.0", ("--rollback",), True),
-        ("0.7.0", (), True),
+        ("1.0.0", ("--rollback",), True),
+        ("0.13.0", (), True),
     ],
 )
 def test_the_doctor_reports_on_rollbacks_on_request_or_in_a_mixed_cluster(
     store: ScriptedNode, version, options, is_shown
 ) -> None:
-    store.members = [member("n1", version="0.8.0"), member("n2", version=version)]
-    report = {"oldest_release": "0.5.0", "obstacles": [], "unchecked": {}, "notes": ["A note."]}
+    store.members = [member("n1", version="1.0.0"), member("n2", version=version)]
+    report = {"oldest_release": "0.13.0", "obstacles": [], "unchecked": {}, "notes": ["A note."]}
     store.prepare("GET /v1/rollback", Reply(200, report))
     output = run_command("doctor", *options, url=store.url).stdout
-    assert [text in output for text in ("Rollback:", "is 0.5.0", "A note.")] == [is_shown] * 3
+    assert [text in output for text in ("Rollback:", "is 0.13.0", "A note.")] == [is_shown] * 3
     assert run_command("doctor", "--rollback", "--json", url=store.url).exit_code == 2
 
 
@@ -375,13 +371,10 @@ def test_ls_marks_files_that_cannot_be_read(store: ScriptedNode) -> None:
     assert result.stdout.split() == ["cannot", "be", "read", "now", "cat.jpg"]
 
 
-def test_first_release_node_is_shown_without_a_problem_report(
-    store: ScriptedNode,
-) -> None:
-    store.prepare("GET /v1/problems", problem(404, "no_such_route", "Nothing is served."))
-    assert run_command("status", url=store.url).stdout.startswith("demo: Healthy.\nNODE")
-    assert "n1 runs an older release" in run_command("doctor", url=store.url).stdout
-    assert "n1 runs an older release" in run_command("doctor", "--json", url=store.url).stderr
+def test_problems_are_inferred_if_the_node_fails_to_list_them(store: ScriptedNode) -> None:
+    for path in ("/v1/cluster/health", "/v1/problems"):
+        store.prepare(f"GET {path}", problem(500, "internal_error", "It has failed."))
+    assert "n1 failed to list its problems" in run_command("doctor", url=store.url).stdout
     store.members.append(member("n2", liveness="dead"))
     result = run_command("status", url=store.url)
     assert (result.exit_code, result.stdout.splitlines()[0]) == (10, "demo: n2 is down.")

@@ -22,7 +22,6 @@ from dynamo.client.upload_source import FileSource
 from dynamo.kernel.coordinator.bodies.uploads import LARGE_BODY_BYTES, LARGE_CHUNK_BYTES
 from dynamo.kernel.model.size_limits import CHUNKS_MAX
 from tests.cli.conftest import _own_environment, store
-from tests.cli.test_cp import NO_ROUTE
 from tests.cli.test_mv_and_du import dynamo
 from tests.client.test_library import client
 from tests.support.s3 import S3Cluster
@@ -87,10 +86,10 @@ def test_a_small_file_takes_one_request(store, client: Client) -> None:
     assert [seen.method for seen in store.requests()] == ["PUT", "PUT"]
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_a_file_that_is_too_large_is_not_read(node, monkeypatch, is_old: bool) -> None:
-    if is_old:
-        node.prepare("GET /v1/limits", NO_ROUTE)
+@pytest.mark.parametrize("are_limits_hidden", [False, True])
+def test_a_file_that_is_too_large_is_not_read(node, monkeypatch, are_limits_hidden: bool) -> None:
+    if are_limits_hidden:
+        node.prepare("GET /v1/limits", problem(403, "access_denied", "No."))
     monkeypatch.delattr(FileSource, "read_all")
     Path("image").touch()
     os.truncate("image", 500 * 10**9)
@@ -208,15 +207,6 @@ def test_a_large_copy_needs_neither_the_route_nor_a_list_of_parts(node, client: 
     assert (copy.data, copy.content_type) == (content(), "a/b")
 
 
-@pytest.mark.long
-def test_an_older_node_gets_one_put(node) -> None:
-    node.prepare("GET /v1/limits", NO_ROUTE)
-    line = "cp - photos/f --part-size 5MiB"
-    assert "--part-size is ignored" in dynamo(node, line, data=content()[:LIMIT]).stderr
-    assert "Upgrade all nodes" in dynamo(node, line, 1, content()[: LIMIT + 1]).stderr
-    assert node.files() == {"f": content()[:LIMIT]}
-
-
 def test_only_the_selected_uploads_are_removed(store, client: Client) -> None:
     ids = [
         client.request("POST", f"/v1/buckets/photos/uploads/{key}").json()["upload"]
@@ -236,7 +226,7 @@ def test_only_the_selected_uploads_are_removed(store, client: Client) -> None:
 )
 @pytest.mark.parametrize("preferred_bytes", [5 * MIB, 8_000_000, 16 * MIB])
 def test_the_parts_reach_the_largest_file(request_mib, file_mib, preferred_bytes) -> None:
-    limits = UploadLimits(request_mib * MIB, file_mib * MIB, max_parts=10_000, multipart=True)
+    limits = UploadLimits(request_mib * MIB, file_mib * MIB, max_parts=10_000)
     offset = 0
     chunks = 0
     for number in range(1, limits.max_parts + 1):

@@ -21,7 +21,6 @@ from tests.support.scripted_node import (
     FakeTime,
     Reply,
     ScriptedNode,
-    file_reply,
     problem,
     scripted_node,
 )
@@ -158,15 +157,6 @@ def test_a_delete_takes_a_condition(client: Client) -> None:
         client.delete("b", "f", if_match="other")
     client.delete("b", "f", if_match=client.get("b", "f").etag)
     assert list(client.list("b")) == []
-
-
-def test_a_sibling_that_an_older_node_has_replaced_restarts_the_read(
-    client: Client, store: ScriptedNode
-) -> None:
-    listed = Reply(300, {"versions": [{"id": "1"}, {"id": "2"}]})
-    store.prepare(f"GET {FILE}", listed, file_reply(b"a"), problem(404, "no_such_version", "No."))
-    store.prepare(f"GET {FILE}", listed, file_reply(b"b"), file_reply(b"c"))
-    assert [each.data for each in client.get("photos", "f").siblings] == [b"b", b"c"]
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from dynamo.client import (
     NotFound,
 )
 from tests.cli.conftest import _own_environment, store
-from tests.cli.test_cp import NO_ROUTE
+from tests.cli.test_cp import PROXY_REFUSAL
 from tests.cli.test_mv_and_du import make_versioned_bucket
 from tests.client.test_library import FILE, client, write_siblings
 from tests.support.scripted_node import Reply, problem
@@ -149,15 +149,6 @@ def test_a_listing_has_a_page_size(client, store) -> None:
         next(client.list("photos", page_size=0))
 
 
-def test_an_update_works_on_an_older_node_with_one_idempotency_key(client, store) -> None:
-    unknown = problem(400, "bad_parameter", "There is no parameter 'keep_attributes' here.")
-    store.prepare(f"PUT {FILE}", unknown, Reply(200, {"id": "1", "etag": "e", "size": 1}))
-    client.update("photos", "f", lambda old: b"x")
-    first, second = store.requests("PUT")
-    assert first.headers["idempotency-key"] == second.headers["idempotency-key"]
-    assert (second.query, second.body) == ({}, b"x")
-
-
 def test_a_version_keeps_the_id_of_its_put(client, store) -> None:
     make_versioned_bucket(store)
     first = client.put("docs", "f", b"signed").version
@@ -199,13 +190,13 @@ def test_the_errors_of_a_copy_have_their_classes(client, store) -> None:
         client.copy("docs", "f", "docs", "g", if_absent=True)
 
 
-def test_a_copy_on_an_older_node_does_not_drop_tags(client, store) -> None:
-    store.prepare("POST /v1/buckets/photos/copy/g", NO_ROUTE)
+def test_a_relayed_copy_does_not_drop_tags(client, store) -> None:
+    store.prepare("POST /v1/buckets/photos/copy/g", PROXY_REFUSAL)
     client.put("photos", "f", b"abc")
     client.copy("photos", "f", "photos", "g")
     assert client.get("photos", "g").data == b"abc"
     client.set_tags("photos", "f", {"a": "b"})
-    with pytest.raises(Failure, match="tags=False"):
+    with pytest.raises(Failure, match="status 405"):
         client.copy("photos", "f", "photos", "g")
 
 

@@ -13,7 +13,6 @@ from blake3 import blake3
 from dynamo.client import Client, Failure, pipe_body, upload
 from dynamo.client.node_client import BLOCK_BYTES
 from dynamo.client.pipe_body import PipeBody
-from dynamo.client.upload_limits import UploadLimits
 from tests.cli.conftest import _own_environment, store
 from tests.support.processes import ASK_S
 from tests.support.scripted_node import FakeTime, Reply
@@ -109,11 +108,3 @@ def test_a_short_pipe_is_sent_again_from_its_beginning(store, client):
     first, second = store.requests("PUT", FILE)
     assert first == second
     assert (first.body, first.headers["content-type"]) == (BLOCK + b"end", "a/b")
-
-
-def test_nodes_of_release_0_10_get_the_route_for_streams(store, client):
-    limits = UploadLimits(multipart=True)._asdict()
-    del limits["continues_puts"]
-    store.prepare("GET /v1/limits", Reply(200, limits))
-    client.put("photos", "f", iter([b"abc"]))
-    assert [seen.path for seen in store.requests("PUT")] == ["/v1/buckets/photos/uploads/f"]

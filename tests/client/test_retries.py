@@ -31,7 +31,7 @@ def dead() -> str:
     [
         *map(Reply, (502, 503, 504)),
         BROKEN,
-        problem(503, "not_ready", "An older node."),
+        problem(503, "not_ready", "Starting."),
         problem(503, "quorum_not_met", "No.", **{"X-Dynamo-Outcome": "unknown"}),
     ],
 )

@@ -162,12 +162,13 @@ def test_put_stores_headers_for_browsers(client) -> None:
     assert error_code(client.put, "photos", "f", b"", cache_control="a\r\nb: c") == "bad_header"
 
 
-def test_presign_sends_only_the_given_options(client, store) -> None:
+def test_presign_sends_its_options(client, store) -> None:
     store.prepare("POST /v1/links", Reply(200, b'{"url": "link"}'))
     client.presign("photos", "f", method="PUT", max_bytes=0)
     client.presign("photos", "f", download_name="é")
     upload, download = (json.loads(request.body) for request in store.requests("POST"))
     file = {"bucket": "photos", "key": "f", "seconds": 3600}
+    file |= dict.fromkeys(("public_url", "download_name", "content_type", "max_bytes"))
     assert upload == {**file, "method": "PUT", "max_bytes": 0}
     assert download == {**file, "method": "GET", "download_name": "é"}
 
@@ -228,7 +229,7 @@ def test_the_default_cache_control_is_not_a_header_of_the_file(client, store, va
 
 @pytest.mark.parametrize("content_type", ["text/plain\nA: b", "текст/plain"])
 def test_a_bad_content_type_is_explained(client, content_type) -> None:
-    with pytest.raises(ValueError, match="must be one line of ASCII"):
+    with pytest.raises(Failure, match="must be one line of ASCII"):
         client.put("photos", "f", b"", content_type=content_type)
     assert error_code(client.put, "photos", "f", b"", content_type=content_type) == "bad_header"
 

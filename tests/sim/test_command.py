@@ -291,12 +291,3 @@ def test_shrink_saves_a_smaller_plan_that_still_fails(
     assert small.operations == ()
     assert "a node was asked to stop" in capsys.readouterr().out
     assert command.main(["--plan", str(out)]) == 1
-
-
-def test_the_former_preset_of_moves_runs_the_common_plan(monkeypatch: Any) -> None:
-    plans: list[Plan] = []
-    monkeypatch.setattr(command, "silence_logs", lambda: None)
-    monkeypatch.setattr(command, "_run_plan", lambda plan, **options: plans.append(plan))
-    command.main(["--seed", "1"])
-    command.main(["--seed", "1", "--moves"])
-    assert plans[0] == plans[1]

@@ -198,13 +198,13 @@ class Handler(BaseHTTPRequestHandler):
             self.send_header("Content-Type", "text/event-stream")
             self.send_header("Connection", "close")
             self.end_headers()
-            self._send("hello", {"node": cluster.me, "version": "0.2.0", "cluster": "demo"})
+            self._send("hello", {"node": cluster.me, "version": "1.0.0", "cluster": "demo"})
             if "Last-Event-ID" in self.headers:
                 self._send("reset", {})
             self._send("ring", {"version": "1", "stage": cluster.stage})
             self._send("members", {"members": list(cluster.members.values())})
             self._send("traffic", cluster.traffic())
-            self._send("problems", cluster.problems())
+            self._send("health", cluster.problems())
             while not self.server.is_closed:
                 try:
                     event = events.get(timeout=0.5)

@@ -108,7 +108,7 @@ class MadeUpCluster:
             "last_heard": 0.2,
             "refill": None,
             "partitions": 0,
-            "version": "0.2.0",
+            "version": "1.0.0",
             "started": iso(self.began - timedelta(seconds=720 + 60 * (index % 50))),
             "disk": {"size": 500 * 10**9, "free": dice.randint(340, 355) * 10**9},
             "requests_per_second": float(dice.randint(190, 215)),
@@ -362,7 +362,7 @@ class MadeUpCluster:
             if self.demo is not None:
                 self.demo[name] = "killed"
             self.publish("members", {"members": [gone, *keepers]})
-            self.publish("problems", self.problems())
+            self.publish("health", self.problems())
         self.happen("died", name, f"{name} is down: it does not respond.")
 
     def start(self, name: str) -> None:
@@ -376,7 +376,7 @@ class MadeUpCluster:
                 for member in self.members.values():
                     member["hints"] = 0
             self.publish("members", {"members": list(self.members.values())})
-            self.publish("problems", self.problems())
+            self.publish("health", self.problems())
         self.happen("returned", name, f"{name} is back after 42 s.")
 
     def join(self, name: str) -> None:

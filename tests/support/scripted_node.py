@@ -1,7 +1,7 @@
 """A node on a real port for tests of the command `dynamo`, with answers that a test can script.
 
 A real node in memory answers the requests for buckets and files. A test scripts what that node
-cannot show cheaply: other members, older releases, and broken answers. It sees all requests.
+cannot show cheaply: other members and broken answers. It sees all requests.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ import attrs
 from blake3 import blake3
 from click.testing import CliRunner, Result
 
+from dynamo import __version__
 from dynamo.cli.root import root
 from dynamo.cli_support.session import Session
 from dynamo.client.node_client import Timing, quote_segment
@@ -65,7 +66,7 @@ def problem(status: int, code: str, detail: str, **headers: str) -> Reply:
 
 
 def member(name: str, **changes: Any) -> dict[str, Any]:
-    """Return a member in the form of `/v1/cluster`, as an older release has it."""
+    """Return a member in the form of `/v1/cluster`."""
     told: dict[str, Any] = {
         "name": name,
         "api": "127.0.0.1:1",
@@ -73,6 +74,7 @@ def member(name: str, **changes: Any) -> dict[str, Any]:
         "zone": "z1",
     }
     told |= {"weight": 1.0, "liveness": "alive", "role": "active", "partitions": 8}
+    told["version"] = __version__
     return {**told, "objects": 8160, "bytes": 5_400_000, "hints": 0, "refill": None, **changes}
 
 
@@ -85,9 +87,14 @@ class ScriptedNode:
         self.prepared: dict[str, list[Reply]] = defaultdict(list)
         """Answers by method and path. The last one is repeated."""
 
-        self.cluster = {"cluster": "demo", "node": "n1", "change": None}
+        self.cluster: dict[str, Any] = {"cluster": "demo", "node": "n1", "change": None}
+        self.cluster |= {"evicted": [], "evicted_members": [], "mismatched": [], "holds": []}
+        self.cluster |= {"paused_transfers": [], "last_backup": None}
         self.members = [member("n1", api=url.removeprefix("http://"))]
         self.problems: list[dict[str, Any]] = []
+        self.unreachable: set[str] = set()
+        """The members that are up, but that the node cannot ask for their health."""
+
         self._lock = Lock()
         self.real: S3Cluster | None = None
 
@@ -126,13 +133,26 @@ class ScriptedNode:
             "/v1/cluster": {**self.cluster, "members": self.members},
             "/v1/problems": {"problems": self.problems},
         }
-        if seen.path == "/v1/cluster/health":  # The real node knows no scripted member.
-            return problem(404, "no_such_route", "Nothing is served here.")
+        if seen.path == "/v1/cluster/health":
+            return Reply(200, self._describe_health())
         if seen.path in fixed:
             return Reply(200, fixed[seen.path])
         target = f"{seen.path}?{urlencode(seen.query, quote_via=quote)}".removesuffix("?")
         fields = {name: text.encode("latin-1").decode() for name, text in seen.headers.items()}
         return self._ask_real(seen.method, target, seen.body, _end_to_end(fields))
+
+    def _describe_health(self) -> dict[str, Any]:
+        """Return the response of `/v1/cluster/health`."""
+        names = [m["name"] for m in self.members if m["liveness"] == "alive"]
+        nodes = [
+            {
+                "name": name,
+                "state": "unreachable" if name in self.unreachable else "ready",
+                "reason": "",
+            }
+            for name in names
+        ]
+        return {"problems": self.problems, "tolerance": None, "nodes": nodes}
 
     def _ask_real(self, method: str, target: str, body: bytes = b"", headers: Any = None) -> Reply:
         """Return the answer of the real node. It starts at the first call, with one bucket."""

@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from dynamo.cli import deleted_buckets
-from dynamo.cli.bucket_requests import change_properties, fetch_properties, fetch_settings
+from dynamo.cli.bucket_requests import fetch_properties, fetch_settings
 from dynamo.cli.bucket_settings import describe_settings
 from dynamo.cli_support.change_warnings import print_warnings
 from dynamo.cli_support.command_aliases import AliasGroup
@@ -52,7 +52,6 @@ from dynamo.text.quantities import DAY_S
 QUORUM_PROPERTIES = ("n", "r", "w", "conflicts", "quorum")
 """The properties that decide how many nodes a request needs."""
 
-PROPERTIES = (*QUORUM_PROPERTIES, "public", "max_bytes")
 
 DEFAULT = "default"
 """The option value that resets a property to the cluster default."""
@@ -204,7 +203,6 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
     if not (changes or settings or code):
         raise click.UsageError("Specify what to change, such as --n 3.")
     bucket = fetch_properties(client, path, is_changing=bool(changes))
-    old_properties = {key: bucket[key] for key in PROPERTIES if bucket.get(key) is not None}
     if settings.get("versioning") == "on" and (bucket | changes).get("conflicts") == "siblings":
         raise Failure(escape_control_chars(advise_versioning(bucket["name"], "siblings")))
     if changes.get("conflicts") == "latest" != bucket["conflicts"]:
@@ -215,7 +213,7 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
         )
     is_n_confirmed = "n" in changes and not yes and _confirm_shortage(client, path, changes["n"])
     if changes:
-        response = change_properties(client, path, old_properties, changes)
+        response = client.request("PUT", path, body=changes)
         print_warnings(response, except_for=["conflicts", *["n"] * is_n_confirmed])
     if "public" in changes and not (changes["public"] or bucket.get("public")):
         _warn_if_still_open(bucket)  # The node warns only of what a request changes.
@@ -234,7 +232,7 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
         message = _append_code_summary(message, response.json())
     elif "n" in changes:
         # The replication factor affects the fault tolerance of erasure-coded files.
-        status = client.get_json_or_none(f"{path}/code", (403, 404))
+        status = client.get_json_or_none(f"{path}/code", (403,))
         if status and status["code"] != "off":
             message = _append_code_summary(message, status)
     session.report_result(response, message)
@@ -282,27 +280,26 @@ def show_bucket(session: Session, name: str) -> None:
     client = session.client()
     path = _bucket_path(name)
     bucket = client.request("GET", path).json()
-    # Not every client may read all settings, and the oldest releases have none.
-    settings_response = client.request("GET", f"{path}/settings", accept=(401, 403, 404))
+    # Not every client may read all settings.
+    settings_response = client.request("GET", f"{path}/settings", accept=(401, 403))
     settings = settings_response.json() if settings_response.status == 200 else None
     if session.as_json:
         click.echo(json.dumps(bucket | {"settings": settings}, ensure_ascii=False))
         return
     if settings_response.status == 403:
         settings = fetch_settings(client, path, "readable", is_needed=False)
-    code = client.get_json_or_none(f"{path}/code")
+    code = client.request("GET", f"{path}/code").json()
     rows = [
         ("files", _mark_approximate(bucket, render_number(bucket.get("objects")))),
         ("size", _mark_approximate(bucket, render_size(bucket.get("bytes")))),
         *describe_settings(bucket, settings or {}),
         *[("undeleted", "yes")] * bucket.get("undeleted", False),
-        *(codes.code_summary_fields(code) if code else ()),
+        *codes.code_summary_fields(code),
     ]
     print_table(("BUCKET", bucket["name"]), rows, wrapped=bucket["name"])
     if settings_response.status in (401, 403):
         click.echo("You may not read the bucket's other settings.", err=True)
-    if code:
-        print_text(" ".join(codes.describe_coding_status(code)))
+    print_text(" ".join(codes.describe_coding_status(code)))
 
 
 def _pop_versioning_settings(options: dict[str, Any]) -> dict[str, Any]:
@@ -345,9 +342,6 @@ def remove_bucket(session: Session, name: str, purge: bool, yes: bool) -> None:
         f"{action} bucket {escape_control_chars(name)} and {_describe_contents(bucket)}?",
         yes,
     )
-    # Older releases always purge, and reject the parameter.
-    if purge and client.request("GET", deleted_buckets.PATH, accept=(401, 403, 404)).status == 404:
-        purge = False
     # The bucket existed a moment ago, so a 404 means that an earlier attempt deleted it.
     response = client.request("DELETE", path, {"purge": "true"} if purge else {}, accept=(404,))
     if response.status != 404:

@@ -68,8 +68,6 @@ def lock(session: Session, name: str, mode: str | None, period: Json | None, **f
     settings = fetch_settings(
         client, _bucket_path(name), ",".join(_LOCK_FIELDS), is_needed=not change
     )
-    if settings and "default_retention" not in settings:
-        raise _older_release_failure("show a bucket's default retention")
     if change:
         settings |= _change_lock(client, name, settings, change, yes=flags["yes"])
     if session.as_json:
@@ -112,12 +110,7 @@ def _change_lock(client: NodeClient, name: str, settings: Json, change: Json, *,
 
 
 def _preview_lock(client: NodeClient, path: str, change: Json) -> Any:
-    try:
-        return client.request("PUT", path, body=change | {"dry_run": True}).json()
-    except Failure as failure:
-        if failure.code != "bad_body":
-            raise
-        raise _older_release_failure("set object lock, except through S3") from None
+    return client.request("PUT", path, body=change | {"dry_run": True}).json()
 
 
 @click.command("policy")
@@ -147,8 +140,6 @@ def policy(session: Session, name: str, file: BinaryIO | None, remove: bool) -> 
 
 
 def _print_policy(settings: Json, *, as_json: bool) -> None:
-    if "policy" not in settings and "lifecycle" not in settings:
-        raise _older_release_failure("show a bucket's policy")
     if "policy" not in settings:
         raise Failure(
             "You may not read this bucket's policy. That needs s3:GetBucketPolicy.", EXIT_DENIED
@@ -191,9 +182,7 @@ def cors(session: Session, name: str, origins: tuple[str, ...], upload: bool, re
     }
     client = session.client()
     path = _bucket_path(name)
-    rules = [] if remove else fetch_settings(client, path, "cors").get("cors")
-    if rules is None:
-        raise _older_release_failure("show CORS rules, except through S3")
+    rules = [] if remove else fetch_settings(client, path, "cors")["cors"]
     if origins and new_rule not in rules:
         rules.append(new_rule)
     if origins or remove:
@@ -225,12 +214,7 @@ def access(session: Session, name: str) -> None:
 
     `dynamo key check` decides a single request, with values for its conditions.
     """
-    try:
-        response = session.client().request("GET", f"{_bucket_path(name)}/access")
-    except Failure as failure:
-        if failure.code != "no_such_route":
-            raise
-        raise _older_release_failure("show who can use a bucket") from None
+    response = session.client().request("GET", f"{_bucket_path(name)}/access")
     if session.as_json:
         session.print_response(response)
         return
@@ -247,10 +231,6 @@ def access(session: Session, name: str) -> None:
 
 def _bucket_path(name: str) -> str:
     return f"/v1/buckets/{quote_segment(name)}"
-
-
-def _older_release_failure(activity: str) -> Failure:
-    return Failure(f"This node's release cannot {activity}. Upgrade it first.")
 
 
 SUBCOMMANDS = (lock, policy, cors, access)

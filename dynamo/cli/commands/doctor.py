@@ -22,10 +22,10 @@ from dynamo.cli.host_checks import (
 )
 from dynamo.cli.rollback import check_rollback, has_mixed_releases
 from dynamo.cli.setup.unit import DEFAULT_CONF
-from dynamo.cli.verdict import fetch_verdict, no_problems_route_message
+from dynamo.cli.verdict import fetch_verdict
 from dynamo.cli_support.session import Session, with_cluster
 from dynamo.cli_support.terminal import STYLES, print_text
-from dynamo.client.failure import EXIT_DENIED, EXIT_NOT_FOUND, Failure
+from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.network_errors import Unreachable
 from dynamo.client.node_client import NodeClient
 from dynamo.runtime.paths import exists
@@ -119,9 +119,6 @@ def _print_json(session: Session, client: NodeClient) -> int:
     """Print the problems that one node has gathered, and return the exit status."""
     cluster = client.fetch_cluster().json()
     verdict = fetch_verdict(session, client, cluster)
-    if verdict.response.status == 404:
-        node = escape_control_chars(cluster["node"])
-        raise Failure(f"{no_problems_route_message(node)} Leave out --json.", EXIT_NOT_FOUND)
     if verdict.response.status != 200:
         raise client.make_failure(verdict.response)
     session.print_response(verdict.response)

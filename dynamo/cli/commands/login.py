@@ -95,8 +95,7 @@ def _is_access_key(session: Session, login: Login) -> bool:
     if login.key.startswith("DK"):
         return True
     client = NodeClient(NodeList(login.node, None), session.timing, login)
-    response = client.request("GET", "/v1/access", accept=(404,))
-    return response.status == 404 or response.json()["client"] != "admin"
+    return bool(client.request("GET", "/v1/access").json()["client"] != "admin")
 
 
 def _escape_key_id(session: Session, login: Login) -> str:

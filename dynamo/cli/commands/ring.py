@@ -147,7 +147,7 @@ def remove_nodes(
     plan = _confirm_plan(session, "remove", hosts, force, yes, accept_loss=accept_loss)
     body: dict[str, object] = {"name": hosts[0]} if len(hosts) == 1 else {"names": hosts}
     body["force"] = force
-    if accept_loss and "loss" in plan:  # Older releases reject the field.
+    if accept_loss and "loss" in plan:
         body["accept_loss"] = True
     response = client.request("POST", "/v1/cluster/remove", body=body, repeat=False)
     if session.as_json:
@@ -197,7 +197,7 @@ def _confirm_plan(
     accept_loss: bool = False,
 ) -> Json:
     """Print the plan of a ring change, ask for confirmation, and return the plan."""
-    plan = _fetch_plan(session.client(), action, hosts)
+    plan: Json = session.client().request("GET", "/v1/ring/plan", {action: ",".join(hosts)}).json()
     # With --json, the node's own refusal is the output.
     if plan.get("missing_votes") and not (session.as_json and yes and not plan["why_not"]):
         raise Failure(escape_control_chars(plan["missing_votes"]), EXIT_TEMPFAIL)
@@ -219,20 +219,6 @@ def _confirm_plan(
             f"Only if {possessive} disks are permanently lost, use --accept-loss."
         )
     confirm(f"{action.capitalize()} {render_names(hosts)}?", yes)
-    return plan
-
-
-def _fetch_plan(client: NodeClient, action: str, hosts: Sequence[str]) -> Json:
-    host_list = ",".join(hosts)
-    try:
-        plan: Json = client.request("GET", "/v1/ring/plan", {action: host_list}).json()
-    except Failure as failure:
-        if len(hosts) > 1 and failure.code == "no_such_member" and failure.subject == host_list:
-            raise Failure(
-                "This node runs an older release, which removes only one node at a time. Name one "
-                "node, or choose an upgraded member with --node."
-            ) from None
-        raise
     return plan
 
 
@@ -304,7 +290,7 @@ def _follow_departure(
         with ProgressBar(session.timing) as bar:
             while True:
                 cluster = client.fetch_cluster().json()
-                change = cluster.get("change")
+                change = cluster["change"]
                 if change is None or set(hosts).isdisjoint(change["leaving"]):
                     break
                 # A removal ends despite a pause, and the others then recover the rest.

@@ -14,11 +14,8 @@ from dynamo.cli_support.completion import complete_member
 from dynamo.cli_support.roster import describe_absence, find_node, is_running
 from dynamo.cli_support.session import Session, warn, with_cluster
 from dynamo.client.failure import Failure
-from dynamo.client.node_client import NodeClient
 from dynamo.text.phrases import escape_control_chars, render_names, render_size
-from dynamo.text.releases import release_sort_key
 
-JOIN_ONLY_RELEASE = (0, 10, 0)
 SEEDS_MAX = 3
 LINE_CHARS = 98
 
@@ -37,7 +34,7 @@ def replace(session: Session, name: str) -> None:
         return
     if is_running(member):
         raise Failure(escape_control_chars(_explain_refusal(member, cluster)))
-    if name in cluster.get("mismatched", ()):
+    if name in cluster["mismatched"]:
         warn(f"{describe_absence(cluster, name)} With the right one, it needs no replacement.")
     plan_response = client.request(
         "GET", "/v1/ring/plan", {"remove": name, "limit": 1}, accept=(404, 503)
@@ -46,7 +43,7 @@ def replace(session: Session, name: str) -> None:
     for warning in plan_warnings(plan):
         if warning != plan.get("shortage"):  # The replacement takes the data, not the others.
             click.echo(f"{escape_control_chars(warning)}\n")
-    _print_replacement(member, cluster, _fetch_shared_settings(client, cluster))
+    _print_replacement(member, cluster, client.request("GET", "/v1/cluster/settings").json())
 
 
 def _explain_refusal(member: Json, cluster: Json) -> str:
@@ -58,14 +55,6 @@ def _explain_refusal(member: Json, cluster: Json) -> str:
         f"{name} has not answered {cluster['node']}, but does not count as down yet. Stop it if it "
         "is running, and try again when `dynamo status` shows it as down."
     )
-
-
-def _fetch_shared_settings(client: NodeClient, cluster: Json) -> Json:
-    """Return `/v1/cluster/settings`. For an older release, `withheld` is None."""
-    if settings := client.get_json_or_none("/v1/cluster/settings"):
-        return dict(settings)
-    values = {"access": "keys"} if cluster.get("access") == "keys" else {}
-    return {"values": values, "withheld": None}
 
 
 def _build_node_section(member: Json) -> dict[str, Any]:
@@ -94,15 +83,12 @@ def _format_config_file(member: Json, cluster: Json, shared_settings: Json) -> s
     model = member if member["api"] else cluster["members"][0]
     listeners = (key for key in ("api", "cluster", "s3") if model.get(key))
     seeds = [peer["cluster"] for peer in cluster["members"] if peer["liveness"] == "alive"]
-    # The new machine may get the release of any member, and older ones refuse the setting.
-    releases = [peer.get("version") or "" for peer in cluster["members"] if is_running(peer)]
-    oldest_release = min(map(release_sort_key, releases), default=())
     settings = {
         **{f"node.{key}": value for key, value in _build_node_section(member).items()},
         **{f"listen.{key}": f"ADDRESS:{model[key].rpartition(':')[2]}" for key in listeners},
         "cluster.name": cluster["cluster"],
         **shared_settings,
-        **({"cluster.join_only": True} if oldest_release >= JOIN_ONLY_RELEASE else {}),
+        "cluster.join_only": True,
         "cluster.seeds": seeds[:SEEDS_MAX],
     }
     lines = []
@@ -118,13 +104,7 @@ def _format_config_file(member: Json, cluster: Json, shared_settings: Json) -> s
     return "\n".join(lines)
 
 
-def _describe_withheld_settings(withheld_keys: list[str] | None) -> str:
-    if withheld_keys is None:
-        return (
-            "The queried node runs an older release, which does not report its settings. Copy all "
-            "others from its configuration, except those that describe its machine. `dynamo "
-            "invite` prints the secret there. "
-        )
+def _describe_withheld_settings(withheld_keys: list[str]) -> str:
     if not withheld_keys:
         return ""
     advice = f"Add {render_names(withheld_keys)}, as on the other nodes. "

@@ -108,13 +108,13 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
         status = exit_status(diagnose(session, client, cluster).problems)
         session.print_response(response)
         click.get_current_context().exit(status)
-    # A frozen member delays each of these requests. Older releases lack some of the routes.
+    # A frozen member delays each of these requests.
     calls: list[Callable[[], Any]] = [
         lambda: diagnose(session, client, cluster),
-        lambda: client.get_json_or_none("/v1/deliveries"),
+        lambda: client.request("GET", "/v1/deliveries").json(),
         lambda: fetch_codes(client, with_savings=True),
         lambda: fetch_deleted(client),
-        lambda: client.get_json_or_none("/v1/room"),
+        lambda: client.request("GET", "/v1/room").json(),
     ]
     health, *contents = run_calls(calls)
     diagnosis = health.result()
@@ -133,8 +133,8 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     degraded_states = _find_degraded_states(members, problems)
     degraded_states |= _find_excluded_states(cluster, members, problems, degraded_states)
     _print_nodes(members, downtimes, degraded_states, everybody or processes, processes)
-    _print_disks(members, cluster.get("evicted", ()), everybody)
-    if cluster.get("change"):
+    _print_disks(members, cluster["evicted"], everybody)
+    if cluster["change"]:
         print_text(describe_ring_change(cluster["change"]))
     # A node answers no question about buckets if another store has refused it, or if it cannot
     # check the access key.
@@ -147,15 +147,12 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
 
 def _print_contents(cluster: Any, outcomes: Sequence[Any], now: float, everybody: bool) -> None:
     deliveries, codes, deleted_buckets, capacity = outcomes
-    if report := deliveries.result():
-        print_deliveries(report["deliveries"], now, everything=everybody)
+    print_deliveries(deliveries.result()["deliveries"], now, everything=everybody)
     print_codes(codes.result(), show_all=everybody)
     print_deleted(deleted_buckets.result(), now, everything=everybody)
-    if "last_backup" in cluster:  # Releases before 0.5 do not record it.
-        print_text(describe_last_backup(cluster["last_backup"]))
-    if report := capacity.result():
-        for line in capacity_lines(report):
-            print_text(line)
+    print_text(describe_last_backup(cluster["last_backup"]))
+    for line in capacity_lines(capacity.result()):
+        print_text(line)
 
 
 def _label_nodes(problems: Iterable[Any], labels: Mapping[str, str]) -> dict[str, str]:

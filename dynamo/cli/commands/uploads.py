@@ -14,7 +14,6 @@ from dynamo.cli_support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
-from dynamo.client.newer_routes import explain_old_node
 from dynamo.text.phrases import format_count, render_local_time, render_names, render_size
 
 
@@ -82,8 +81,7 @@ def remove_uploads(
         confirm(f"Remove {count} of {names}, even if still running?", yes)
     for upload in uploads:
         try:
-            with explain_old_node("remove uploads"):
-                client.request("DELETE", upload.url)
+            client.request("DELETE", upload.url)
         except Failure as failure:
             if failure.code != "no_such_upload":
                 raise

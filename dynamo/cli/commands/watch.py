@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from dynamo.cli_support.session import Session, with_cluster
-from dynamo.client.failure import EXIT_NOT_FOUND, Failure
-from dynamo.client.node_client import NodeClient, read_all
+from dynamo.client.node_client import read_all
 from dynamo.text.phrases import escape_control_chars, render_local_time
 
 if TYPE_CHECKING:
@@ -38,7 +37,7 @@ def command(session: Session) -> None:
     while True:
         stream = client.exchange("GET", "/v1/events", {}, lambda response: response)
         if stream.status != 200:
-            raise _stream_failure(client, stream)
+            raise client.make_failure(read_all(stream))
         # A new stream has no history, so fetch earlier or missed events separately.
         _print_missed_events(session, event_count, printed_events)
         event_count = HISTORY_MAX
@@ -86,10 +85,3 @@ def _print_event(session: Session, event: bytes, printed_events: deque[bytes]) -
     notice = json.loads(event)
     event_time = render_local_time(notice["at"], session.timing.wall(), with_seconds=True)
     click.echo(f"{event_time}  {escape_control_chars(notice['text'])}")
-
-
-def _stream_failure(client: NodeClient, stream: StreamedResponse) -> Failure:
-    response = read_all(stream)
-    if response.status == 404:
-        return Failure("This node runs an older release, which has no events.", EXIT_NOT_FOUND)
-    return client.make_failure(response)

@@ -63,8 +63,8 @@ def command(session: Session, file: str) -> None:
 
 
 def _print_placement(session: Session, path: StoredPath, placement: Json) -> None:
-    # 404: an older release without the route. 503: no owner is reachable.
-    fragments = session.client().get_json_or_none(path.route_url("fragments"), (404, 503))
+    # The status is 503 if no owner is reachable.
+    fragments = session.client().get_json_or_none(path.route_url("fragments"), (503,))
     large_versions = fragments["versions"] if fragments else []
     _print_replica_table(placement, large_versions, session.timing.wall())
     print_fragments(large_versions)

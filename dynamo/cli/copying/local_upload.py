@@ -29,10 +29,7 @@ class UploadMessages(UploadObserver):
         )
 
     def parts_unavailable(self) -> None:
-        warn(
-            "--part-size is ignored. It needs release 0.10.0 on all nodes, and a "
-            "limits.max_object_bytes of at least 5MiB."
-        )
+        warn("--part-size is ignored. It needs a limits.max_object_bytes of at least 5MiB.")
 
 
 def upload_path(

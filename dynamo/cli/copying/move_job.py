@@ -103,7 +103,7 @@ class MoveJob(Job):
         except Failure as failure:
             if failure.code == "concurrent_versions":
                 raise _siblings_error(source, failure.document) from None
-            # A node before release 0.12.0 cannot resume, and the key may not be allowed to.
+            # The key may not be allowed to resume.
             if failure.code == "file_exists" or (resume and not failure.is_temporary):
                 message = (
                     f"The file {target} exists, so nothing was moved. Add --yes to replace it."

@@ -180,7 +180,7 @@ def _cut(keys: Iterator[str], size: int) -> Iterator[list[str]]:
 
 def describe_affected_mirrors(client: NodeClient, folder: StoredPath) -> str:
     """Return a prompt suffix that lists the mirrors to which the deletes would propagate."""
-    listing = client.get_json_or_none("/v1/mirrors", (401, 403, 404))
+    listing = client.get_json_or_none("/v1/mirrors", (401, 403))
     urls = {
         mirror["url"]
         for mirror in (listing["mirrors"] if listing else ())

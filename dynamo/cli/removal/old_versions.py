@@ -5,10 +5,9 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Iterator
-from functools import partial
 from itertools import chain, islice
 from threading import Lock
-from typing import Any, Literal
+from typing import Literal
 
 import click
 
@@ -21,7 +20,6 @@ from dynamo.cli.removal.rules import (
     Entry,
     can_be_replaced,
     is_locked,
-    is_still_old,
     select_old_versions,
 )
 from dynamo.cli_support.path_arguments import not_found_error
@@ -35,8 +33,6 @@ from dynamo.text.phrases import escape_control_chars, format_count, render_size
 
 Outcome = Literal["deleted", "kept", "locked"]
 
-NEWEST_VERSIONS = 10
-"""How many versions of a file are searched for a readable one, if the node cannot check that."""
 
 _REFUSALS: dict[str, Outcome] = {
     "version_locked": "locked",
@@ -109,23 +105,14 @@ class OldVersionRemoval:
             return _REFUSALS[failure.code]
 
     def _remove_if_old(self, file: StoredPath, version_id: str) -> Outcome:
-        """Let the node check that a version is still old. Check it here if the node cannot."""
-        delete = partial(
-            delete_version,
+        """Let the node check that a version is still old."""
+        delete_version(
             self._client,
             file,
             version_id,
             bypass_governance=self._bypass_governance,
+            only_if_old=True,
         )
-        try:
-            delete(only_if_old=True)
-        except Failure as failure:
-            if failure.code != "bad_parameter":
-                raise
-            page = self._read_newest_versions(file)
-            if not is_still_old(version_id, page["versions"], page["versioning"]):
-                return "kept"
-            delete()
         return "deleted"
 
     def _list_old_versions(self) -> Iterator[Entry]:
@@ -149,7 +136,8 @@ class OldVersionRemoval:
 
     def _may_be_replaced(self, entry: Entry) -> bool:
         if entry["id"] == "null" and not self._versioning:
-            self._versioning = self._read_newest_versions(self._file_of(entry))["versioning"]
+            url = self._file_of(entry).route_url("versions", limit="1")
+            self._versioning = self._client.request("GET", url).json()["versioning"]
             if self._versioning != "on":
                 warn(
                     "Old versions with the id null stay, because new writes get that id while "
@@ -157,10 +145,6 @@ class OldVersionRemoval:
                     f"`{format_bucket_set(self._path.bucket, '--versioning on')}`."
                 )
         return can_be_replaced(entry["id"], self._versioning)
-
-    def _read_newest_versions(self, file: StoredPath) -> Any:
-        url = file.route_url("versions", limit=str(NEWEST_VERSIONS))
-        return self._client.request("GET", url).json()
 
     def _file_of(self, entry: Entry) -> StoredPath:
         return StoredPath(self._path.bucket, entry["key"])

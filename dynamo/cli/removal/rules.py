@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from itertools import groupby, takewhile
+from itertools import groupby
 from typing import Any
 
 Entry = dict[str, Any]
@@ -18,12 +18,6 @@ def select_old_versions(entries: Iterable[Entry]) -> Iterator[Entry]:
             if has_successor and not entry["latest"]:
                 yield entry
             has_successor = has_successor or _is_readable(entry)
-
-
-def is_still_old(version_id: str, newest_entries: Iterable[Entry], versioning: str) -> bool:
-    """Return True if the first page of a file's versions proves that one of its versions is old."""
-    successors = takewhile(lambda entry: entry["id"] != version_id, newest_entries)
-    return any(map(_is_readable, successors)) and not can_be_replaced(version_id, versioning)
 
 
 def can_be_replaced(version_id: str, versioning: str) -> bool:

@@ -68,8 +68,8 @@ def _remove_sibling(client: NodeClient, file: StoredPath, sibling_id: str) -> No
         if failure.code != "bad_parameter":
             raise
         raise Failure(
-            "Nothing was deleted. A sibling's id needs release 0.11.0 on the node, and a bucket "
-            f"without versioning. `dynamo cp --version ID {name} {name}` keeps just one sibling.",
+            "Nothing was deleted. A sibling's id needs a bucket without versioning. "
+            f"`dynamo cp --version ID {name} {name}` keeps just one sibling.",
             code=failure.code,
             document=failure.document,
         ) from None

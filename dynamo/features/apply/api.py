@@ -95,7 +95,7 @@ class ApplyApi:
         unaudited="It changes nothing.",
     )
     async def check_steps(self, request: Request) -> HttpResponse:
-        """Check a series of changes against the cluster's limits, layout and releases.
+        """Check a series of changes against the cluster's limits and layout.
 
         Keys are assumed to exist.
         """

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
 from typing import Any
 
 import msgspec
 
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
-from dynamo.client.node_list import display_url
 from dynamo.features.access.commands.key_lookup import fetch_keys
 from dynamo.features.apply.rules.bucket_plan import note_refusal
 from dynamo.features.apply.rules.declaration import ALL_BUCKETS, Declaration
@@ -19,13 +17,12 @@ from dynamo.features.apply.rules.key_plan import is_covered
 from dynamo.features.apply.rules.state import Json, State, list_grants
 from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Plan, Step, make_path
 from dynamo.features.apply.rules.survey import CHECK_BYTES_MAX, AccessSurvey
-from dynamo.text.older_nodes import read_subject
 from dynamo.text.phrases import escape_control_chars
 
 
 def read_state(client: NodeClient, declaration: Declaration, now: float) -> State:
     """Read the state. Only a majority can confirm that a bucket or a key is absent."""
-    # This fails early without the admin token, without a majority, and on an older node.
+    # This fails early without the admin token, or without a majority.
     _check_new_key(client, {})
     refusals = {}
     for key in declaration.keys.values():
@@ -57,7 +54,6 @@ def read_state(client: NodeClient, declaration: Declaration, now: float) -> Stat
     deleted_buckets = []
     if declaration.buckets.keys() - buckets.keys():
         deleted_buckets = client.request("GET", "/v1/deleted-buckets").json()["buckets"]
-    survey = _read_survey(client)
     return State(
         buckets,
         keys,
@@ -65,9 +61,8 @@ def read_state(client: NodeClient, declaration: Declaration, now: float) -> Stat
         refusals,
         creators,
         named_keys,
-        survey or _estimate_survey(client, keys),
+        _read_survey(client),
         is_open=client.request("GET", "/v1/access").json()["access"] == "open",
-        is_outdated=survey is None,
         now=now,
     )
 
@@ -80,25 +75,22 @@ def read_whole_state(client: NodeClient) -> State:
         for bucket in client.request("GET", "/v1/buckets").json()["buckets"]
     }
     keys = {key["id"]: key for key in fetch_keys(client)}
-    survey = _read_survey(client)
-    is_outdated = survey is None or any("tags" not in bucket for bucket in buckets.values())
-    return State(buckets, keys, survey=survey or AccessSurvey(), is_outdated=is_outdated)
+    return State(buckets, keys, survey=_read_survey(client))
 
 
 def check_steps(client: NodeClient, plan: Plan) -> None:
-    """Add the refusals that the cluster's limits, its layout or an older member would cause."""
+    """Add the refusals that the cluster's limits or its layout would cause."""
     steps = [step for step in plan.steps if step.probe]
     body = {"steps": [step.probe for step in steps]}
     if len(json.dumps(body)) > CHECK_BYTES_MAX:
         message = "The changes are too large to check against the cluster's limits. Split the file."
         plan.warnings.append(Note(WHOLE_FILE, message))
     elif steps:
-        response = client.request("POST", "/v1/apply/check", body=body, accept=(404,))
-        # Release 0.8.0 lacks the route. A load balancer may choose such a node for any request.
-        for refusal in response.json().get("refusals", ()):
+        report = client.request("POST", "/v1/apply/check", body=body).json()
+        for refusal in report["refusals"]:
             step = steps[refusal["step"]]
-            plan.blockers.append(note_refusal(step, refusal["detail"], read_subject(refusal)))
-        plan.warnings += (Note(WHOLE_FILE, text) for text in response.json().get("warnings", ()))
+            plan.blockers.append(note_refusal(step, refusal["detail"], refusal.get("subject", "")))
+        plan.warnings += (Note(WHOLE_FILE, text) for text in report.get("warnings", ()))
 
 
 def send_step(client: NodeClient, step: Step) -> None:
@@ -121,7 +113,7 @@ def _check_new_key(client: NodeClient, fields: Json) -> str:
     response = client.request("POST", "/v1/keys", body=body, accept=(400, 409))
     code = "" if response.status == 204 else str(response.json()["code"])
     if code == "bad_body":
-        raise _outdated_node(client)
+        raise client.make_failure(response)
     return code
 
 
@@ -132,32 +124,11 @@ def _get_optional(client: NodeClient, path: str) -> dict[str, Any] | None:
 
 def _read_settings(client: NodeClient, name: str, *, has_code: bool) -> dict[str, Any]:
     settings: dict[str, Any] = client.request("GET", make_path("buckets", name, "settings")).json()
-    if "lifecycle" not in settings:
-        raise _outdated_node(client)
     if has_code:
         code = client.request("GET", make_path("buckets", name, "code")).json()
         settings |= {"code": code["code"], "after_s": code["after_s"]}
     return settings
 
 
-def _read_survey(client: NodeClient) -> AccessSurvey | None:
-    """Return None if the node runs release 0.8.0."""
-    survey = _get_optional(client, "/v1/apply/survey")
-    return None if survey is None else msgspec.convert(survey, AccessSurvey)
-
-
-def _estimate_survey(client: NodeClient, keys: Mapping[str, Json]) -> AccessSurvey:
-    buckets = client.request("GET", "/v1/buckets").json()["buckets"]
-    return AccessSurvey(
-        public_buckets=[bucket["name"] for bucket in buckets if bucket["public"]],
-        initial_keys=[
-            k["id"] for k in keys.values() if k["create_buckets"] and not k["created_by"]
-        ],
-    )
-
-
-def _outdated_node(client: NodeClient) -> Failure:
-    return Failure(
-        f"{display_url(client.nodes.current_url)} runs release 0.7.0 or earlier, which cannot "
-        "serve `dynamo apply`. Upgrade it, or choose an upgraded node with --node."
-    )
+def _read_survey(client: NodeClient) -> AccessSurvey:
+    return msgspec.convert(client.request("GET", "/v1/apply/survey").json(), AccessSurvey)

@@ -206,7 +206,7 @@ class _Run:
     def _make_plan(self, client: NodeClient) -> Plan:
         state = read_state(client, self.declaration, self.session.timing.wall())
         plan = make_plan(self.declaration, state, force=self.force)
-        if not plan.blockers and not state.is_outdated:
+        if not plan.blockers:
             check_steps(client, plan)
         for warning in plan.warnings:
             self.warnings.setdefault(warning, False)

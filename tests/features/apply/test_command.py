@@ -9,10 +9,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-import msgspec
 import pytest
 
-from dynamo.features.access import keys_api
 from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.apply import command
 from tests.features.apply.application import PLAIN, SECRET, Application, is_write, list_writes
@@ -291,18 +289,6 @@ def test_access_key_cannot_apply(app) -> None:
     assert (
         app.cluster.dynamo("apply -", "buckets: {abc: }", key=f"{app.key}.{SECRET}").exit_code == 4
     )
-
-
-def test_older_node_is_refused_before_any_change(app, monkeypatch) -> None:
-    """Release 0.7.0 rejects the fields that it does not know."""
-
-    class OlderKey(msgspec.Struct, forbid_unknown_fields=True):
-        name: str = ""
-
-    read_json = keys_api.read_json
-    monkeypatch.setattr(keys_api, "read_json", lambda request, *_: read_json(request, OlderKey))
-    assert "runs release 0.7.0 or earlier" in app.apply(PLAIN, status=1).stderr
-    assert list_writes(app.cluster) == []
 
 
 def test_run_ends_if_another_client_undoes_its_changes(app) -> None:

@@ -8,7 +8,6 @@ import pytest
 
 from dynamo.errors import AccessDenied
 from dynamo.features.access.enforced_access import EnforcedRequestAccess
-from dynamo.features.bucket_settings import api
 from tests.features.access.policies import allow, deny, document
 from tests.support.s3_commands import CommandedS3Cluster
 
@@ -108,10 +107,3 @@ def test_temporary_credentials_can_set_the_quota_of_a_public_bucket(node, monkey
     run(node, "set box --public list", key, 4)
     bucket = node.read("/v1/buckets/box")
     assert (bucket["max_bytes"], bucket["public"]) == (10**9, "read")
-
-
-def test_commands_work_with_a_node_that_lacks_the_parameter(node, monkeypatch):
-    monkeypatch.setattr(api, "_ONLY", {})
-    assert run(node, "lock box", "") == "Object lock is off."
-    assert run(node, "policy box", "") == "The bucket has no policy."
-    assert "other settings" in run(node, "show box", make_key(node, "ListBucket"))

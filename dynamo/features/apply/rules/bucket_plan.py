@@ -23,7 +23,6 @@ from dynamo.features.apply.rules.steps import (
     RetentionChange,
     Step,
     make_path,
-    note_outdated_node,
 )
 from dynamo.features.bucket_settings.rules.preview import preview_change
 from dynamo.features.lifecycle.retention import list_earlier_expiries
@@ -43,7 +42,6 @@ _WITH_OWN_STEPS = ("public", "default_retention", "website", "policy", _BLOCK, "
 _PLAIN = [name for name in BUCKET_SETTINGS if name not in _WITH_OWN_STEPS]
 _PROPERTIES = [name for name in _PLAIN if APPLY_FIELDS[name] in PROPERTY_DEFAULTS]
 _SETTINGS = [name for name in _PLAIN if name not in _PROPERTIES]
-_SINCE_0_9 = ("object_lock", "default_retention", "website", "tags", _BLOCK)
 _FILE_NAMES = {field: name for name, field in APPLY_FIELDS.items()}
 _PUBLIC_LEVELS = (None, "read", "list")
 
@@ -55,10 +53,6 @@ def plan_bucket(plan: Plan, bucket: Entry, state: State, force: bool) -> None:
     steps = sorted(planner.list_steps(is_new=existing is None), key=lambda step: step.phase)
     plan.steps += [*steps, *planner.change(Phase.CODES, "code", "code", "code_after", force=force)]
     plan.blockers += _check_kind(bucket, state, force)
-    if state.is_outdated:
-        plan.blockers += [
-            note_outdated_node(bucket, n) for n in _SINCE_0_9 if planner.is_changed(n)
-        ]
     if planner.is_changed("default_retention"):
         old, new = (settings["default_retention"] for settings in (current, bucket.settings))
         plan.retentions.append(RetentionChange(bucket.name, old, new))

@@ -41,10 +41,6 @@ class Export:
 def export_state(state: State) -> Export:
     """Return a file that changes nothing in a cluster with `state`, which has all buckets."""
     exporter = _Exporter(state)
-    if state.is_outdated:
-        exporter.warnings.append(
-            "Release 0.8.0 reports no public access blocks, tags or ACLs, so the file lacks them."
-        )
     buckets = dict(exporter.export_buckets())
     keys = dict(exporter.export_keys())
     comments = "".join(f"# {ascii(warning)[1:-1]}\n" for warning in exporter.warnings)

@@ -32,7 +32,6 @@ from dynamo.features.apply.rules.steps import (
     Plan,
     Step,
     make_path,
-    note_outdated_node,
 )
 
 
@@ -129,9 +128,7 @@ class KeyPlanner:
         elif is_extended:
             effect = "again" if self.state.has_passed(old_expiry) else "for longer"
             plan.warnings.append(Note(line, f"The key {key.name} will be valid {effect}."))
-        if existing and self.state.is_outdated:
-            plan.blockers.append(note_outdated_node(key, "expires"))
-        elif existing:
+        if existing:
             phase = Phase.EXTENSIONS if is_extended else Phase.REVOCATIONS
             changes = [describe_change("expires", old_expiry, new_expiry)]
             path = make_path("keys", key.name, "expiry")

@@ -27,7 +27,7 @@ def review_public_access(bucket: Entry, result: Json, state: State) -> Iterator[
         name, result.get("policy") or "", is_restricted=is_restricted
     )
     ignores_acl = (result.get("public_access_block") or {}).get("ignore_public_acls")
-    has_open_acl = state.has_public_acl(name) and not ignores_acl
+    has_open_acl = name in state.survey.public_acls and not ignores_acl
     if result["public"] and "public" not in declared and not is_restricted:
         message = f"{name} stays public. Write `public: no`, or `public: {result['public']}`."
         yield Note(line, message)

@@ -46,20 +46,11 @@ class State:
 
     survey: AccessSurvey = attrs.field(factory=AccessSurvey)
     is_open: bool = False
-    is_outdated: bool = False
-    """True if the node runs release 0.8.0."""
-
     now: float = 0.0
     """Unix time."""
 
     def has_passed(self, expiry: str | None) -> bool:
         return expiry is not None and expiry <= timestamp(int(self.now * 1000))
-
-    def has_public_acl(self, name: str) -> bool:
-        bucket = self.buckets.get(name, {})
-        if self.is_outdated:
-            return bool(bucket.get("public_by_policy")) and not has_public_policy(name, bucket)
-        return name in self.survey.public_acls
 
     def can_admit_any_key(self, name: str) -> bool:
         """Return False if a bucket certainly refuses a new key that has no permissions."""

@@ -35,7 +35,7 @@ class Phase(IntEnum):
     """An expired key becomes valid again."""
 
     CODES = auto()
-    """These come last, because release 0.8.0 cannot foresee whether a scheme needs --force."""
+    """These come last, so that a refused scheme holds back no other change."""
 
 
 class Change(NamedTuple):
@@ -68,7 +68,7 @@ class Note(NamedTuple):
     message: str
     needs_force: bool = False
     fails_strict: bool = True
-    """False for a warning about files that `--strict` has accepted in an earlier release."""
+    """False for a warning that does not stop a run with `--strict`."""
 
 
 class RetentionChange(NamedTuple):
@@ -87,11 +87,6 @@ class Plan:
     warnings: list[Note] = attrs.field(factory=list)
     retentions: list[RetentionChange] = attrs.field(factory=list)
     """The changes of a default retention, which may need a confirmation."""
-
-
-def note_outdated_node(entry: Entry, setting: str) -> Note:
-    message = f"The node runs release 0.8.0, which cannot change {setting} through `dynamo apply`."
-    return Note(entry.line_of(setting), f"{message} Upgrade it, or choose another with --node.")
 
 
 def make_path(*segments: str) -> str:

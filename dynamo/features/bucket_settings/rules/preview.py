@@ -99,8 +99,6 @@ def preview_change(
 def _read_state(name: str, current: Json) -> BucketProperties:
     properties = BucketProperties(**{f: current[f] for f in _PROPERTIES if f in current})
     settings = {field: current[field] for field in _REVERSIBLE_FIELDS if field in current}
-    if current.get("public_blocked"):  # Release 0.8.0 reports only this part of the block.
-        settings.setdefault("public_access_block", {"restrict_public_buckets": True})
     documents = msgspec.convert(settings, SettingsChange).documents(properties)
     documents[VERSIONING] = _VERSIONING_TEXTS[current.get("versioning", "off")]
     documents[OWNERSHIP] = current.get("ownership") or ""
@@ -121,6 +119,6 @@ def _read_state(name: str, current: Json) -> BucketProperties:
 
 def _read_rules(lifecycle: Json) -> Iterator[LifecycleRule]:
     for rule in lifecycle.get("Rules", ()):
-        # A rule that only an earlier release accepted must not prevent other changes.
+        # A stored rule that fails today's validation must not prevent other changes.
         with suppress(S3Error):
             yield from rules_from_json({"Rules": [rule]})

@@ -207,7 +207,7 @@ class SettingsChange(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def _is_change(properties: BucketProperties, name: str, text: str) -> bool:
-    """Return False for the stored value, even if another API or release encoded it differently."""
+    """Return False for the stored value, even if it is encoded differently."""
     if text == properties.document(name):
         return False
     # A lock hides a suspension of versioning, which must remain correctable.

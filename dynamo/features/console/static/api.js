@@ -79,16 +79,10 @@ export async function send(method, path, options) {
   throw errorOf(response.status, told, response.headers.get("Retry-After"));
 }
 
-/** Errors up to release 0.11.0 have no `subject`. Nothing else in the console reads their wording. */
-const subjectOfOlderNode = detail => /^There is no field ["'](.+?)["']/.exec(detail)?.[1] ?? "";
-
 /** Build the `ApiError` for an error response with the JSON body `told`. */
 export function errorOf(status, told, retryAfter) {
-  const isUnknownRoute = ["no_such_route", "method_not_allowed"].includes(told?.code);
-  const advice = isUnknownRoute ? " If some nodes run an older release, upgrade them first." : "";
   const text = told?.detail ?? `The node responded with status ${status}.`;
-  const error = new ApiError(status, told?.code ?? told?.error ?? "", text + advice, Number(retryAfter) || null);
-  error.subject = told?.subject ?? subjectOfOlderNode(text);
+  const error = new ApiError(status, told?.code ?? told?.error ?? "", text, Number(retryAfter) || null);
   if (LOGGED_OUT.has(error.code)) refused(error);
   return error;
 }

@@ -22,8 +22,8 @@ let isDue = true;
 /** Render the card, which polls the node while it is shown. */
 export function capacityCard() {
   if (isDue) refresh();
-  // The user lacks permission, or the node's release has no such route.
-  if ([401, 403, 404].includes(error?.status)) return nothing;
+  // The user lacks permission.
+  if ([401, 403].includes(error?.status)) return nothing;
   const isKnown = told?.used != null && told.fits != null;
   const why = error?.message ?? (told ? "The capacity is not known yet." : "Loading…");
   return html`<section class="card room" aria-labelledby="room-title">
@@ -120,8 +120,8 @@ function chart(history) {
     <p class="room-axis dim"><span>${size(history[0].used)}, ${longTime(span / 1000)} ago</span> <span>${total(told.used)} now</span></p>`;
 }
 
-/** Format a size of files, with "~" if it is an estimate. Older releases do not say. */
-const total = (bytes, {exact} = told) => `${exact === false ? "~" : ""}${size(bytes)}`;
+/** Format a size of files, with "~" if it is an estimate. */
+const total = (bytes, {exact} = told) => `${exact ? "" : "~"}${size(bytes)}`;
 
 const plural = (number, thing) => `${count(number)} ${thing}${number === 1 ? "" : "s"}`;
 

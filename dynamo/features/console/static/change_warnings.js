@@ -43,28 +43,14 @@ export async function putAndWarn(path, change, confirmed = []) {
   if (unseen.length) showWarnings(unseen);
 }
 
-async function previewWarnings(path, change) {
-  try {
-    return (await post(path, {...change, dry_run: true}, "PUT")).warnings ?? [];
-  } catch (error) {
-    // An older node has no dry run. A balancer may send the change to a newer one, so a lock must not continue.
-    const isOlderNode = error.status === 400 && error.subject === "dry_run";
-    if (isOlderNode && !change.locks) return [];
-    throw error;
-  }
-}
-
 async function confirmAndPut(path, buildChange) {
-  const warnings = await previewWarnings(path, await buildChange());
+  const {warnings = []} = await post(path, {...await buildChange(), dry_run: true}, "PUT");
   if (warnings.length) await confirmWarnings(warnings);
   await putAndWarn(path, await buildChange(), warnings);
 }
 
-/** Get the settings that `only` names. An older node does not know the parameter, and returns all. */
-export function getSettings(name, only) {
-  const path = `${pathOf(name)}/settings`;
-  return get(`${path}?only=${only}`).catch(error => (error.status === 400 ? get(path) : Promise.reject(error)));
-}
+/** Get the settings that `only` names. */
+export const getSettings = (name, only) => get(`${pathOf(name)}/settings?only=${only}`);
 
 export const putSettings = (bucket, settings) => confirmAndPut(`${pathOf(bucket.name)}/settings`, () => settings);
 export const putProperties = (bucket, properties) => confirmAndPut(pathOf(bucket.name), () => properties);

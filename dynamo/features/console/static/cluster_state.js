@@ -63,8 +63,6 @@ let stream = null;
 let streamNode = null;
 /** The last event id, so that a page that was hidden receives the events it missed. */
 const seen = {id: null};
-/** True if the stream has the problems of all nodes. An older release sends only its own. */
-let hasHealth = false;
 let streamAfter = 0;
 let isConnected = false;
 /** The first ring request. It does not wait for the stream, which saves a round trip. */
@@ -160,7 +158,6 @@ const EVENTS = {
   hello(told) {
     cluster.outdated ||= cluster.version !== null && cluster.version !== told.version;
     if (cluster.node !== told.node) cluster.members = cluster.members.map(withoutPing);
-    hasHealth &&= cluster.version === told.version;
     streamNode = told.node;
     Object.assign(cluster, {name: told.cluster, node: told.node, version: told.version});
   },
@@ -170,11 +167,7 @@ const EVENTS = {
     if (cluster.evicted.length) readAll();
   },
   members: takeMembers,
-  problems: told => hasHealth || takeProblems(told),
-  health(told) {
-    hasHealth = true;
-    takeProblems(told);
-  },
+  health: takeProblems,
   ring(told) {
     renewRing(told);
     if (told.stage === "steady") cluster.change = null;
@@ -272,14 +265,10 @@ function lose(error) {
   cluster.lost = error.name === "TimeoutError" ? "The node is not responding." : error.message;
 }
 
-/** Return the problems of all nodes, or those of one if it runs an older release. */
-const readHealth = options => get("v1/cluster/health", options)
-  .catch(error => (error.status === 404 ? get("v1/problems", options) : Promise.reject(error)));
-
 async function readAll() {
   const options = {signal: AbortSignal.timeout(ANSWER_MS * 3), headers: acceptAge(ASK_MS)};
   try {
-    const [told, problems] = await Promise.all([get("v1/cluster", options), streamNode && hasHealth ? null : readHealth(options)]);
+    const [told, problems] = await Promise.all([get("v1/cluster", options), streamNode ? null : get("v1/cluster/health", options)]);
     const node = streamNode ?? told.node;
     const members = node === told.node ? told.members : told.members.map(asStreamed);
     Object.assign(cluster, {name: told.cluster, node, change: told.change, members});

@@ -10,17 +10,11 @@ import {linkFor} from "./share.js";
 /** The longest `download_name`. */
 const NAME_LETTERS_MAX = 255;
 
-/**
- * Return a URL that overrides the stored Content-Disposition. Return null if the node would refuse
- * that: for anonymous users, and before release 0.11.0.
- */
+/** Return a URL that overrides the stored Content-Disposition, or null for an anonymous user. */
 export async function namedLinkFor(bucket, key, path, version) {
   const name = [...nameOnDisk(key)].slice(-NAME_LETTERS_MAX).join("");
   if (session.client === "nobody") return null;
-  return linkFor(bucket, key, path, version, name).catch(error => {
-    if (error.status !== 400) throw error;
-    return null;
-  });
+  return linkFor(bucket, key, path, version, name);
 }
 
 /** Render a link that saves a file. Without a URL in `file.download`, the content passes through this page. */

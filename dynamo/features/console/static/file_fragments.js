@@ -16,8 +16,7 @@ export async function locate(bucket, key, options) {
   const told = await get(`v1/ring/${name}/${file}`, options);
   if (!told.replicas.some(({versions}) => versions.some(({size}) => size > CHUNK))) return {...told, large: []};
   const {versions} = await get(`v1/buckets/${name}/fragments/${file}`, options).catch(error => {
-    // 404: an older release without erasure coding. 503: no owner is reachable.
-    if ([404, 503].includes(error.status)) return {versions: []};
+    if (error.status === 503) return {versions: []}; // No owner is reachable.
     throw error;
   });
   return {...told, large: versions.filter(({says}) => says)};

@@ -51,7 +51,7 @@ export async function readHistory(bucket, key, after = "") {
   if (bucket !== past.bucket || key !== past.key) Object.assign(past, {bucket, key, versions: [], next: null, author: null, lock: null, shown: null, news: null});
   const mine = (reads += 1);
   if (key === null || session.client === "nobody") return;
-  // The user may lack permission to list versions, and older releases have no such route.
+  // The user may lack permission to list versions.
   const told = await get(`${pathOf(bucket, key, "versions")}?limit=${PAGE}&start_after=${after}`).catch(() => null);
   if (!after && (!told || told.versioning === "on")) readCurrentLock(bucket, key);
   if (!told || mine !== reads) return;
@@ -161,10 +161,7 @@ async function deleteVersion(bucket, key, {id, latest}) {
   try {
     return await remove({only_if_old: true});
   } catch (error) {
-    // A node before release 0.13.0 refuses the parameter.
-    if (error.code === "bad_parameter") {
-      if ((await get(`${path}?limit=1`)).versions[0].id !== id) return remove();
-    } else if (error.code !== "precondition_failed") throw error;
+    if (error.code !== "precondition_failed") throw error;
   }
   readHistory(bucket, key);
   throw new Error("This version was not deleted, because the file no longer has a newer one that can be read.");

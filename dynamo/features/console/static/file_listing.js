@@ -177,7 +177,7 @@ async function loadDeleted(bucket, folder, begin, signal) {
     }
   } catch (error) {
     if (error.code === "access_denied") refused.folders.add(path);
-    return; // Older releases have no such route.
+    return;
   }
   if (signal.aborted) return;
   files.sort((a, b) => Date.parse(b.deleted) - Date.parse(a.deleted));

@@ -161,7 +161,7 @@ function deleteTasks(bucket, keys) {
 
 /**
  * Each file that the bulk request does not delete gets a task of its own, with the usual retries and
- * its own error. That also covers nodes before release 0.12.0.
+ * its own error. That also covers proxies that refuse the bulk request.
  */
 function batchDeleteTask(bucket, keys, headers) {
   const task = {bucket, name: keys[0], size: 0, files: keys.length};

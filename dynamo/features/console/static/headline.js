@@ -35,7 +35,7 @@ export function headline() {
   </section>`;
 }
 
-/** Render how many nodes may fail, in the words of `dynamo status`. Releases up to 0.11.0 lack `separately`. */
+/** Render how many nodes may fail, in the words of `dynamo status`. `separately` is present if nodes share a disk. */
 function tolerance() {
   if (!cluster.tolerance) return nothing;
   const {durability, availability, s3_availability: s3 = availability} = cluster.tolerance.separately ?? cluster.tolerance;

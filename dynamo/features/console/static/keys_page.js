@@ -77,7 +77,7 @@ function moment(iso) {
   return day(iso).endsWith(time) ? day(iso) : `${day(iso)} ${time}`;
 }
 
-/** Return what is proven about a key's last use. An older node reports nothing. */
+/** Return what is proven about a key's last use. */
 function lastUse({last_use: {status, hour, unused_since: since} = {}}) {
   const span = hour && `${moment(hour)}–${clock(new Date(Date.parse(hour) + 3600000))}`;
   if (status === "used") return span;

@@ -15,7 +15,7 @@ let issuers = [];
 let choice = null;
 
 export function enter() {
-  // The form works without this list, which an older node does not have.
+  // The form works without this list.
   get("v1/sign-in").then(answer => ({issuers} = answer), () => {}).then(redraw);
   if (isReturning()) attempt(finish);
 }

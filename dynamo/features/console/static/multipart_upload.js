@@ -2,7 +2,6 @@
 import {ApiError, get, LOGGED_OUT, pathOf, send} from "./api.js";
 import {count, size} from "./format.js";
 import {postAndWait, put, SILENCE_MS} from "./long_requests.js";
-import {isTemporary} from "./task_queue.js";
 
 const MIB = 2 ** 20;
 const PART_BYTES = 32 * MIB;
@@ -19,15 +18,14 @@ export async function choosePartBytes(fileBytes, signal) {
   // Only a large file is worth the request for current limits.
   if (!limits || fileBytes > limits.max_request_bytes) {
     limits = await get("v1/limits", {signal}).catch(error => {
-      if (!(error instanceof ApiError) || isTemporary(error) || LOGGED_OUT.has(error.code)) throw error;
-      return null; // An older node has no such route, and checks the size when it gets the PUT.
+      if (![401, 403].includes(error.status) || LOGGED_OUT.has(error.code)) throw error;
+      return null; // The user may not see the limits. The node checks the size when it gets the PUT.
     });
   }
   if (!limits || fileBytes <= limits.max_request_bytes) return null;
-  const maxBytes = limits.multipart ? limits.max_file_bytes : limits.max_request_bytes;
+  const maxBytes = limits.max_file_bytes;
   if (fileBytes > maxBytes) {
-    const remedy = limits.multipart ? "Split it into smaller files." : "Upgrade all nodes to upload it in parts.";
-    throw new ApiError(413, "too_large", `This file has ${size(fileBytes)}, and the store takes at most ${size(maxBytes)} (${count(maxBytes)} bytes). ${remedy}`);
+    throw new ApiError(413, "too_large", `This file has ${size(fileBytes)}, and the store takes at most ${size(maxBytes)} (${count(maxBytes)} bytes). Split it into smaller files.`);
   }
   const wantedBytes = Math.max(PART_BYTES, limits.min_part_bytes, Math.ceil(fileBytes / limits.max_parts / CHUNK_BYTES) * CHUNK_BYTES);
   return Math.min(wantedBytes, Math.floor(limits.max_request_bytes / MIB) * MIB || limits.max_request_bytes);

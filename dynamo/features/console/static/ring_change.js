@@ -50,9 +50,6 @@ async function change(kind, name, told) {
   if (kind === "remove") {
     await post("v1/cluster/remove", {name, ...told});
   } else {
-    // A proxy may route the request to another node, and one of an older release would then leave.
-    const {node} = await get("healthz");
-    if (node !== name) throw new Error(`This address now leads to ${node}, not ${name}. Reload the page.`);
     await askMember(name, "POST", "v1/cluster/leave", told);
   }
   dialog.close();

@@ -21,8 +21,8 @@ export const session = {
   person: "",
   /** The key's own folders, as `{bucket, prefix, personal}`. Personal ones come first. */
   folders: [],
-  /** Whether the key may create buckets. An older node does not say. */
-  may_create_buckets: undefined,
+  /** Whether the key may create buckets. */
+  may_create_buckets: false,
   /** The end of the temporary credentials, or null. */
   expires: null,
   /** The S3 endpoint, or null. */
@@ -68,7 +68,6 @@ export async function openSession(listener) {
     try {
       take(await identify(stored()));
     } catch (error) {
-      if (error.status === 404) return take({client: "everybody"}); // An older node has no such route.
       session.silence = error.message;
       redraw();
       await new Promise(done => setTimeout(done, AGAIN_MS));
@@ -143,7 +142,7 @@ export function logOut(reason = "") {
 /** Return true if the user may see the cluster: its nodes, its state and its keys. */
 export const seesCluster = () => session.client === "everybody" || session.hasToken;
 
-export const mayMakeBuckets = () => seesCluster() || (session.may_create_buckets ?? Boolean(session.key?.create_buckets || session.key?.policy));
+export const mayMakeBuckets = () => seesCluster() || Boolean(session.may_create_buckets);
 
 export const foldersIn = bucket => session.folders.filter(folder => folder.bucket === bucket);
 

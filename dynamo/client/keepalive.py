@@ -1,37 +1,14 @@
-"""Requests that nodes before release 0.10.0 do not know, some of which may take minutes."""
+"""Sends idempotent requests that may take minutes."""
 
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from typing import Any
 
 from dynamo.bounds import backoff
 from dynamo.client.attempts import BACKOFF_S, ROUNDS_MAX
-from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient
-from dynamo.client.upload_limits import UPGRADE_ADVICE
-
-
-def is_unknown_route(failure: Failure) -> bool:
-    return failure.code in ("no_such_route", "method_not_allowed")
-
-
-@contextmanager
-def explain_old_node(action: str) -> Iterator[None]:
-    """Replace the error for an unknown route. `action` is a phrase such as "move files"."""
-    try:
-        yield
-    except Failure as failure:
-        if not is_unknown_route(failure):
-            raise
-        raise Failure(
-            f"This node is too old to {action}. {UPGRADE_ADVICE}",
-            code=failure.code,
-            ends_all=True,
-            is_outcome_unknown=failure.is_outcome_unknown,
-        ) from None
 
 
 def with_idempotency_key(headers: Mapping[str, str]) -> dict[str, str]:

@@ -1,0 +1,45 @@
+"""Refuses a node whose release is not supported, since it might misread a request.
+
+Only the responses from which a command learns the members are checked, so this costs no request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from dynamo.client.failure import Failure
+from dynamo.text.phrases import escape_control_chars
+from dynamo.text.releases import OLDEST_RELEASE, release_sort_key
+
+RELEASE_ADVICE = f"Check that the node runs release {OLDEST_RELEASE} or later."
+
+
+class UnsupportedRelease(Failure):
+    """The node at `address` runs a release before `OLDEST_RELEASE`. `release` is "" if unknown."""
+
+    def __init__(self, address: str, release: str = "") -> None:
+        label = f"release {escape_control_chars(release)}" if release else "an unsupported release"
+        super().__init__(
+            f"{address} runs {label}, and this command needs {OLDEST_RELEASE} or later. Upgrade "
+            "the node, or use the command of its release.",
+            ends_all=True,
+        )
+
+
+def check_cluster_release(address: str, cluster: Mapping[str, Any]) -> None:
+    """Check the node that has sent this response of `GET /v1/cluster`."""
+    for member in cluster["members"]:
+        if member["name"] == cluster["node"]:
+            release = member.get("version") or ""
+            if release_sort_key(release) < release_sort_key(OLDEST_RELEASE):
+                raise UnsupportedRelease(address, release)
+
+
+def check_access_release(address: str, access: Mapping[str, Any]) -> None:
+    """Check the node that has sent this response of `GET /v1/access`.
+
+    A key cannot see the release. A node that passes refuses each parameter that it does not know.
+    """
+    if access.get("key") and "may_create_buckets" not in access:
+        raise UnsupportedRelease(address)
