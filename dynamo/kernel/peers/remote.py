@@ -165,12 +165,11 @@ class RemoteReplica:
         """
         self._require_accepted()
         body = encode_batch(ops, None if self._is_anonymous else self._local_member.origin())
-        send = self._request_with_retry if ops[0].is_idempotent else self.link.request
         timeout = None
         if extra_s := ops[0].extra_timeout_s():  # Such a request is too large to share a batch.
             timeout = self._client.timeout + extra_s
             cost = inf  # Its duration says nothing about the peer's latency.
-        code, data = await send("POST", "/peer/ops", body, timeout, cost=cost)
+        code, data = await self._request_with_retry("POST", "/peer/ops", body, timeout, cost=cost)
         if code in REJECTION_STATUSES and len(ops) > 1:
             half = len(ops) // 2
             first_replies = await self.send_batch(cost, ops[:half])

@@ -50,7 +50,8 @@ _Reply_co = TypeVar("_Reply_co", bound=PeerReply, covariant=True)
 class PeerRequest(PeerMessage, Generic[_Reply_co], frozen=True):
     """A request to another member. Its type argument is the type of its reply.
 
-    Each subclass sets `lane`, and overrides the other class variables where they differ.
+    Each subclass sets `lane`, and overrides the other class variables where they differ. It must
+    be idempotent, because it is sent again after a lost connection.
     """
 
     reply_type: ClassVar[Any] = PeerReply
@@ -74,9 +75,6 @@ class PeerRequest(PeerMessage, Generic[_Reply_co], frozen=True):
     reaches_outdated: ClassVar[bool] = False
     """True if an outdated node answers too, because the request concerns no record in service.
     It needs a lane that only such requests use."""
-
-    is_idempotent: ClassVar[bool] = True
-    """False if the request must not be retried after a lost connection. It needs its own lane."""
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()

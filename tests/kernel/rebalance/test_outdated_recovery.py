@@ -32,13 +32,12 @@ def small_pages(monkeypatch):
     monkeypatch.setattr(purge_journal, "PAGE_BYTES", 1)
 
 
-@pytest.fixture(params=["journal", "expired", "no journal"])
+@pytest.fixture(params=["journal", "expired", "gaps"])
 def evidence(request, monkeypatch):
     if request.param == "expired":
         monkeypatch.setattr(purge_journal, "JOURNAL_BYTES_MAX", 0)
-    elif request.param == "no journal":
+    elif request.param == "gaps":
         monkeypatch.setattr(purge_rounds, "_make_journal_round", lambda *_: None)
-        monkeypatch.setattr(JournalRead, "since", 99)
     return request.param
 
 
