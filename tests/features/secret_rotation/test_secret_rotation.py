@@ -14,7 +14,9 @@ from dynamo.config.secret_folder import SecretFolder
 from dynamo.errors import OperationRefused
 from dynamo.features.encryption.rules.sealing import unwrap
 from dynamo.features.secret_rotation.rules import ACCEPT, DROP, USE
+from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.hosts import host_of
+from dynamo.kernel.wire.protocol import OLDEST
 from dynamo.sim.shell import Cluster
 from tests.support.simulated import finish
 
@@ -239,4 +241,24 @@ def test_an_evicted_node_is_excluded_and_named(cluster: Rotating, without: tuple
     cluster.begin(*without)
     cluster.reach(DROP)
     cluster.check_end("n1", "n2")
+    assert cluster.ask("/v1/secret", at="n2")["without"] == ["n3"]
+
+
+@pytest.mark.long
+def test_a_refused_member_blocks_a_rotation_until_it_is_excluded(
+    cluster: Rotating, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # A member that is really too old does not know that it should stop.
+    monkeypatch.setattr("dynamo.kernel.membership.refusal.majority", lambda count: count + 1)
+    cluster.kill("n3")
+    with monkeypatch.context() as patch:
+        patch.setattr(ClusterParts, "speaks", (1, OLDEST - 1))
+        cluster.world.start("n3")
+    cluster.run(10)
+    with pytest.raises(OperationRefused, match=r"n3 is running, but .* too old"):
+        cluster.begin()
+    cluster.begin("n3")
+    cluster.reach(DROP)
+    cluster.check_end("n1", "n2")
+    assert cluster.part("n3").local_secrets.current.secrets == (OLD,)
     assert cluster.ask("/v1/secret", at="n2")["without"] == ["n3"]
