@@ -16,7 +16,7 @@ RELEASE_ADVICE = f"Check that the node runs release {OLDEST_RELEASE} or later."
 
 
 class UnsupportedRelease(Failure):
-    """The node at `address` runs a release before `OLDEST_RELEASE`. `release` is "" if unknown."""
+    """The node at `address` predates `OLDEST_RELEASE`. `release` is "" if unknown."""
 
     def __init__(self, address: str, release: str = "") -> None:
         label = f"release {escape_control_chars(release)}" if release else "an unsupported release"

@@ -28,6 +28,7 @@ def made_up_room(**changes: Any) -> dict[str, Any]:
     today = datetime(2027, 1, 15, tzinfo=UTC)
     return {
         "used": 1200 * GB,
+        "exact": True,
         "fits": 2100 * GB,
         "copies": 3,
         "disks": {"size": 10_000 * GB, "free": 6400 * GB},
@@ -35,7 +36,10 @@ def made_up_room(**changes: Any) -> dict[str, Any]:
         "growth": {"bytes": 126 * GB, "days": 7.0},
         "full_in_seconds": 117 * 86400,
         "full_first": "n2",
-        "buckets": [{"name": name, "bytes": n * GB, "objects": n} for name, n in sizes.items()],
+        "buckets": [
+            {"name": name, "bytes": n * GB, "objects": n, "exact": True}
+            for name, n in sizes.items()
+        ],
         "bucket_count": 7,
         "history": [
             {"at": (today - timedelta(ago)).isoformat(), "used": (1200 - 18 * ago) * GB}

@@ -150,7 +150,6 @@ def test_connect_takes_the_key_of_the_login(store: ScriptedNode) -> None:
 
 
 def test_connect_names_another_member_if_the_node_does_not_serve_s3(store: ScriptedNode) -> None:
-    """An older release does not say whether it does."""
     dead = member("n2", s3="s3.n2:9001", liveness="dead")
     store.members += [dead, member("n3", s3=None), member("n4", s3="s3.n4:9001")]
     result = run_command("connect", "boto3", url=store.url)
