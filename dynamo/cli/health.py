@@ -249,7 +249,8 @@ def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ())
         for member in members
     }
     hint_holders = [name for name, count in hint_counts.items() if count]
-    rejecting_nodes = [name for name in down_nodes if name in cluster["mismatched"]]
+    running_nodes = {*cluster["mismatched"], *cluster.get("incompatible", ())}
+    rejecting_nodes = [name for name in down_nodes if name in running_nodes]
     reasons = [describe_absence(cluster, name) for name in rejecting_nodes]
     if names := [name for name in down_nodes if name not in rejecting_nodes]:
         reasons.append(f"{render_with_verb(names)} down.")

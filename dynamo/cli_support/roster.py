@@ -43,7 +43,9 @@ def describe_absence(cluster: Json, name: str) -> str:
     state = "is evicted and down" if is_evicted(cluster, name) else "is down"
     if name in cluster["mismatched"]:
         state = "is running, but it has another cluster secret or CA, or a certificate has expired"
-    return f"{escape_control_chars(name)} {state}."
+    elif name in cluster.get("incompatible", ()):
+        state = f"{cluster['incompatible'][name]}. `dynamo doctor` says what to do"
+    return escape_control_chars(f"{name} {state}.")
 
 
 def require_same_secret(cluster: Json, name: str) -> None:

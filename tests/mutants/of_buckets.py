@@ -148,7 +148,7 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.membership.handshake:Handshakes._shake_hands",
-                "buckets_differ = not self._buckets.has_digest(hello.buckets)",
+                "buckets_differ = self._buckets.digest() != hello.buckets",
                 "buckets_differ = False",
             ),
         ),

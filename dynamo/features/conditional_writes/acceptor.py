@@ -36,14 +36,10 @@ from dynamo.kernel.storage.records.chunk_references import require_chunks
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import load_owned
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.state.store_format import raise_format_version
 from dynamo.kernel.wire.message import AnyRequest, PeerReply
 
 BALLOTS = b"ballots"
 """The `meta` row that stores an upper bound on this node's promised ballots."""
-
-FORMAT = 4
-"""The store format of a member that has voted."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -122,7 +118,6 @@ class Acceptor:
             return
 
         def job(txn: Transaction, effects: CommitEffects) -> None:
-            raise_format_version(txn, FORMAT)
             # Jobs run in order, and so the highest bound is the last one written.
             write_fact(txn, BALLOTS, bound.to_bytes(8))
 

@@ -167,7 +167,7 @@ class Handshakes:
             await self._protocol.update_from_hello(hello)
             note_update = partial(self._note_update, name)
             sync = BucketSync(self._buckets, peer.replica, self._clock, note_update)
-            buckets_differ = not self._buckets.has_digest(hello.buckets)
+            buckets_differ = self._buckets.digest() != hello.buckets
             if buckets_differ:
                 await sync.pull()
             # Readiness must not wait for the push.

@@ -298,14 +298,6 @@ class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
         versions = [replace(v, notes=join_documents(v.notes, note)) for v in self.versions]
         return Record(self.context, tuple(versions), self.replaced)
 
-    def as_unsettled(self) -> Record:
-        """Return the record without the flag that `as_settled` sets."""
-        versions = [
-            msgspec.structs.replace(v, notes=tuple([n for n in v.notes if n.name != SETTLED]))
-            for v in self.versions
-        ]
-        return Record(self.context, tuple(versions), self.replaced)
-
     def version_of(self, write: bytes) -> Version | None:
         """Return the version with this write id, without content, or None."""
         for version in self.versions:

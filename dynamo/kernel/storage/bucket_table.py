@@ -231,10 +231,6 @@ class BucketTable:
         """Return a hash of all states."""
         return digests.format_sum_digest(self._loader.digest_sum)
 
-    def has_digest(self, digest: str) -> bool:
-        """Return True if the member that sent this digest has the same states."""
-        return digest == self.digest()
-
     def get(self, name: str) -> Bucket:
         """Return the state of a bucket. An unknown bucket has generation 0."""
         return self.uncommitted.get(name) or self.states.get(name) or self.get_committed(name)

@@ -166,7 +166,7 @@ def test_an_undeleted_bucket_expects_no_files_so_its_tombstones_can_be_purged() 
 
 def test_the_digest_ignores_a_proposal() -> None:
     voted = LIVE.delete(2).with_vote(BucketVote((1, b"a"), (1, b"a"), LIVE))
-    assert aged_table([voted]).has_digest(digest_on_the_wire([voted]))
+    assert aged_table([voted]).digest() == digest_on_the_wire([voted])
 
 
 def flip_bit(table, name: str, row: bytes) -> None:

@@ -114,16 +114,6 @@ def read_page(view: View, start: bytes) -> tuple[JournalCoverage, list[JournalRo
     return coverage, rounds, None
 
 
-def omit_inherited(
-    coverage: JournalCoverage, rounds: list[JournalRound]
-) -> tuple[JournalCoverage, list[JournalRound]]:
-    """Return a page with a gap in place of its inherited rounds."""
-    for journal_round in rounds:
-        if journal_round.is_inherited:
-            coverage = _with_gap(coverage, journal_round.generation, journal_round.stamp)
-    return coverage, [journal_round for journal_round in rounds if not journal_round.is_inherited]
-
-
 def append_round(journal_round: JournalRound, txn: Transaction, effects: CommitEffects) -> None:
     """Store a round, and let the oldest ones expire."""
     header = read_header(txn)
