@@ -103,15 +103,6 @@ def allows_anonymous_access(api: Address) -> bool:
     return _http_get(api, "/v1/cluster")[0] == 200
 
 
-def probe_access(api: Address) -> str:
-    """Return the `access` of the node with this API address, or "" if it does not reveal it."""
-    status, body = _http_get(api, "/v1/access")
-    try:
-        return "keys" if status in (401, 403) else str(json.loads(body)["access"])
-    except (ValueError, KeyError, TypeError):
-        return ""
-
-
 def _probe_seed(seed: Address, cluster_name: str) -> SeedProbeResult:
     status, body = _http_get(seed, "/peer/hello")
     try:

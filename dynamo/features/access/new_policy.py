@@ -30,7 +30,3 @@ def require_storable(policy: Policy, buckets: BucketCoordinator) -> None:
         raise PolicyError(
             f"Invalid principal in policy: there is no user {unknown_principals[0]!r}."
         )
-
-
-def require_policy_grammar(policy: Policy, buckets: BucketCoordinator) -> None:
-    """Do nothing, because every member can parse every valid policy."""

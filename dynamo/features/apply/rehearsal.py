@@ -10,8 +10,6 @@ import msgspec
 
 from dynamo.errors import CallersFault, SettingsFull
 from dynamo.features.access.keys import AccessKeyManager
-from dynamo.features.access.new_policy import require_policy_grammar
-from dynamo.features.access.rules.bucket_rules import POLICY, parse_new_policy
 from dynamo.features.access.rules.entries import ALL_BUCKETS, KeyPolicy, Right, RightName
 from dynamo.features.bucket_settings.rules.request import SettingsChange
 from dynamo.features.bucket_settings.rules.validation import check_documents
@@ -96,8 +94,6 @@ class Rehearsal:
         properties = overlay_documents(bucket.properties, documents)
         check_documents(bucket.name, properties, documents)
         check_configuration_size(properties)
-        if text := documents.get(POLICY):
-            require_policy_grammar(parse_new_policy(text, bucket.name), self._buckets)
         self._store(bucket, properties)
 
     async def _change_grant(self, bucket: str, grant: PlannedGrant, *, is_added: bool) -> None:

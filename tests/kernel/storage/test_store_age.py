@@ -5,7 +5,13 @@ from __future__ import annotations
 import pytest
 
 from dynamo.kernel.storage.facts import RELEASE, write_fact
+from dynamo.kernel.storage.old_formats.store_age import is_unnumbered_protocol
 from dynamo.kernel.storage.state.node_state import NodeState
+from dynamo.kernel.storage.state.protocol_store import (
+    KnownVersions,
+    MemberVersion,
+    ProtocolVersionStore,
+)
 from tests.support.disk import Disk, now
 
 
@@ -42,3 +48,12 @@ def test_the_creator_of_a_store_decides_its_age(
 def test_an_empty_store_is_not_old() -> None:
     state = load_state(Disk())
     assert (state.predates_access_keys, state.has_unnumbered_purges) == (False, False)
+
+
+def test_a_member_without_a_stored_version_is_old() -> None:
+    disk = Disk()
+    store = ProtocolVersionStore(disk.engine, disk.committer)
+    members = {"n2": MemberVersion(0, 1, 1), "n3": MemberVersion(8, 2, 1)}
+    now(store.save_members(KnownVersions(members)))
+    versions = [member.newest for member in store.load()[1].members.values()]
+    assert [is_unnumbered_protocol(version) for version in versions] == [True, False]
