@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from dynamo.config import build
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
@@ -112,7 +113,7 @@ def test_a_leaving_node_must_not_be_the_only_one_with_a_write() -> None:
         run.put("n1")
         if away:
             run.up.discard("n1")
-        for layout in (COMING.with_removed(removed), GOING.with_removed(removed), AFTER):
+        for layout in (replace(COMING, removed=removed), replace(GOING, removed=removed), AFTER):
             run.adopt(layout, "n2", "n3", "n4")
         assert list(run.world.absent) == ["n1"]
         assert "n1" not in run.registry.mirrors

@@ -245,9 +245,6 @@ class BackupRepository:
         with _convert_write_errors(self.path), open(self.path / READERS, "ab") as lock:
             yield _try_lock(lock.fileno())
 
-    def read_format_version(self) -> int:
-        return max((header.format for header in _read_headers(self.path).values()), default=0)
-
     def upgrade_format_version(self, version: int) -> None:
         """Durably lock out the commands that do not read this format."""
         for name, header in _read_headers(self.path).items():

@@ -235,10 +235,6 @@ class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """Return the same version of the layout, in which these hosts or members cannot rejoin."""
         return msgspec.structs.replace(self, evicted=without_members(self.evicted, *names))
 
-    def with_removed(self, names: Iterable[str]) -> Layout:
-        """Return the same version of the layout, in which these members count as removed."""
-        return msgspec.structs.replace(self, removed=tuple(sorted({*self.removed, *names})))
-
     def renew(self) -> Layout:
         """Return the same rings under a new version.
 
