@@ -18,6 +18,7 @@ from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.repair.purge_rounds import PurgeRounds
 from dynamo.kernel.wire.message import PeerRequest, Reply
+from dynamo.ops.cluster.roster import MEMBERS_TOO_OLD, require_upgraded
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.text.phrases import format_names
@@ -57,6 +58,7 @@ class OrphansApi:
         balancing="repeat",
         query=_PAGE_QUERY,
         responses={200: _OrphanPage},
+        errors=(MEMBERS_TOO_OLD,),
     )
     async def list_orphans(self, request: Request) -> HttpResponse:
         """List the files that have fragments, but no record and no evidence of a delete."""
@@ -73,6 +75,7 @@ class OrphansApi:
         balancing="once",
         body=_OrphanDiscard,
         responses={200: _OrphansAccepted},
+        errors=(MEMBERS_TOO_OLD,),
     )
     async def discard_orphans(self, request: Request) -> HttpResponse:
         """Permanently free the fragments of listed orphans."""
@@ -86,6 +89,7 @@ class OrphansApi:
         if not view.joined:
             raise NotReady("This node has not joined its cluster yet. Use another one.")
         names = self.rounds.participants()
+        require_upgraded(view, names)
         if down_hosts := hosts_of(name for name in names if not view.is_healthy(name)):
             raise NotReady(
                 f"Start or remove {format_names(down_hosts)} first. Every node must be asked."

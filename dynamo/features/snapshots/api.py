@@ -13,6 +13,7 @@ from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.background.snapshot_hold import HOLD_MAX_S
+from dynamo.ops.cluster.roster import MEMBERS_TOO_OLD
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, Timestamp, read_query
 from dynamo.text.timestamps import timestamp
@@ -50,6 +51,7 @@ class SnapshotHoldApi:
         balancing="once",
         body=_SnapshotHoldRequest,
         responses={200: _ConfirmedHold},
+        errors=(MEMBERS_TOO_OLD,),
     )
     async def hold_for_snapshots(self, request: Request) -> HttpResponse:
         """Keep all data in place, so that snapshots of the nodes may be minutes apart."""

@@ -12,6 +12,7 @@ from dynamo.kernel.background.snapshot_hold import HOLD_ENTRY, decode_hold, enco
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.wire.peer_messages import BucketMerge, BucketRead
+from dynamo.ops.cluster.roster import require_upgraded
 from dynamo.ops.health.messages import HealthRead
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.phrases import format_names, format_seconds
@@ -36,6 +37,7 @@ class SnapshotHoldService:
         """
         coordinator = self._kernel.coordinator
         coordinator.replicas.require_joined()
+        require_upgraded(coordinator.view, self._list_running())
         hold = self._kernel.background.snapshot_hold
         until_ms = coordinator.wall_ms() + 1000 * seconds
         properties = encode_hold(until_ms)

@@ -6,6 +6,8 @@ to the cluster until an operator removes it. `dynamo.cli_support.roster` is for 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from dynamo.errors import NoSuchMember, OperationRefused
 from dynamo.kernel.hosts import host_of, hosts_of, member_name
 from dynamo.kernel.interfaces import ClusterView, MemberStatus
@@ -14,7 +16,17 @@ from dynamo.kernel.membership.peer_table import member_status
 from dynamo.kernel.peers.peer_link import LOCALLY_EXPIRED, PEER_EXPIRED, SECRET_NOT_PROVEN
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.ring import RingMember
+from dynamo.kernel.wire.protocol import UPGRADE_ADVICE
 from dynamo.text.phrases import format_names
+
+MEMBERS_TOO_OLD = OperationRefused("members_too_old", "A member's release is refused.")
+
+
+def require_upgraded(view: ClusterView, names: Iterable[str]) -> None:
+    """Raise `OperationRefused` if the last known release of one of these members is refused."""
+    if hosts := hosts_of(filter(view.protocol.is_refused, names)):
+        message = f"The release on {format_names(hosts)} is too old. {UPGRADE_ADVICE}"
+        raise OperationRefused(MEMBERS_TOO_OLD.code, message)
 
 
 def list_all_members(view: ClusterView) -> list[str]:

@@ -55,6 +55,8 @@ def test_a_node_that_awaits_its_upgrade_is_not_evicted(monkeypatch):
     assert "which is too old for release" in report
     assert "Start n4" not in report
     assert "n4 runs release" in cluster.say("wait --timeout 1")
+    for command in ("snapshot hold 1h", "orphans list"):
+        assert "The release on n4 is too old." in cluster.say(command)
     cluster.fail("n4")
     cluster.run(4 * REBUILD_AFTER_S)
     assert "is on hold. The release on n4 is too old." in cluster.say("status")

@@ -33,11 +33,17 @@ def find_changed_tables(old: dict[str, Headings], new: dict[str, Headings]) -> l
     changed = []
     # Wide tables choose first, because a narrow one may begin with the same headings.
     for place, headings in sorted(old.items(), key=lambda table: -len(table[1])):
-        if successors := [each for each in unmatched if each[: len(headings)] == headings]:
+        if successors := [each for each in unmatched if _begins_with(each, headings)]:
             unmatched.remove(successors[0])
         else:
             changed.append(f"{place} had {', '.join(headings)}. Add columns only at the end.")
     return changed
+
+
+def _begins_with(new: Headings, old: Headings) -> bool:
+    """An optional column may become permanent, because scripts had to expect it in its place."""
+    pairs = zip(old, new, strict=False)
+    return len(new) >= len(old) and all(was in (now, f"[{now}]") for was, now in pairs)
 
 
 class _Module:
