@@ -9,10 +9,11 @@ CLUSTER = {
     "node": "n1",
     "members": [{"name": "n1", "liveness": "alive"}],
     "evicted": ["n1/2", "n4", "n4/2"],
+    "evicted_members": [{"name": "n4", "liveness": "dead"}],
 }
 
 
-def test_an_evicted_node_is_found_by_its_name_alone():
+def test_an_evicted_node_is_found():
     assert [node["name"] for node in list_nodes(CLUSTER)] == ["n1", "n4"]
     assert not is_running(find_node(CLUSTER, "n4"))
     assert find_processes(CLUSTER, "n4") == ["n4", "n4/2"]

@@ -56,8 +56,8 @@ MUTANTS = (
         (
             Edit(
                 "dynamo.kernel.membership.layout.host_processes:HostMembers.own_members",
-                "min(self.count, self.invited_count(layout))",
-                "self.invited_count(layout)",
+                "self._ready_members(self.me, self.count, layout)",
+                "self._ready_members(self.me, self.invited_count(layout), layout)",
             ),
         ),
     ),

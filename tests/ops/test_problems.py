@@ -125,11 +125,11 @@ CASES: list[tuple[list[Problem], str, str, bool, str]] = [
     (neighbour(undelivered=3), "hints_stay", "warn", False, "n1 cannot deliver 3 hints to it"),
     (neighbour(udp_blocked=True), "udp_blocked", "warn", False, "over TCP, but not over UDP"),
     (
-        found(releases={"0.10.0": ("n4",), "0.9.0": ("n3",), "": ("n1", "n2")}),
+        found(releases={"1.10.0": ("n4",), "1.9.0": ("n1", "n2")}),
         "releases_mixed",
         "note",
         False,
-        "over a day: an older one (n1 and n2), 0.9.0 (n3), 0.10.0 (n4).",
+        "over a day: 1.9.0 (n1 and n2), 1.10.0 (n4).",
     ),
     (
         found(crowded={"b/k": 11, "b/cat": 17, "b/dog": 12}),

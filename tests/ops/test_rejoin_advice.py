@@ -60,7 +60,15 @@ def test_a_missing_disk_is_shown_as_evicted(capsys):
 
 
 def test_a_rotation_claims_no_lockout_where_certificates_admit_the_nodes():
-    state = {"configured": [], "without": ["n4"], "next_ca": None}
+    state = {
+        "configured": [],
+        "without": ["n4"],
+        "evicted": [],
+        "next_ca": None,
+        "has_own_ca": False,
+        "requires_proof": False,
+        "older": [],
+    }
     assert "Before n4 can rejoin" in explain_completion(state)
     assert "NOT lock out n4" in explain_completion(state | {"has_own_ca": True})
 

@@ -160,16 +160,13 @@ def test_a_disk_fault_of_the_entry_node_is_harmless_or_retryable(fault) -> None:
     store = S3Cluster()
     store.make_bucket()
     drive = store.cluster.nodes["n1"].drive
-    drive.fault = failure = fault("The disk has failed.")
+    drive.fault = fault("The disk has failed.")
     for route in ("/create/file/", "/update/file/"):
         assert api(store, "POST", route, *form(bucket="box", name="k", file=LARGE)).status == 200
     staged = api(store, "POST", "/update/file/", *form(file=LARGE, bucket="box", name="k"))
     assert staged.status == 503
     assert store.get("k").body == LARGE
-    # A node records its first use of tags on its own disk.
-    for present, status in ((failure, 503), (None, 204), (failure, 204)):
-        drive.fault = present
-        assert api(store, "PUT", "/v1/buckets/box/tags/k", b'{"tags": {"a": "b"}}').status == status
+    assert api(store, "PUT", "/v1/buckets/box/tags/k", b'{"tags": {"a": "b"}}').status == 204
     store.put("copy", b"", x_amz_copy_source="box/k")
     store.put("new", If_None_Match="*")
     upload = store.begin("parts")

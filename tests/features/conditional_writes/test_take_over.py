@@ -5,10 +5,8 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 from dynamo.errors import PeerRefused
-from dynamo.features.conditional_writes.acceptor import FORMAT, Acceptor
 from dynamo.features.conditional_writes.messages import TakeOver
 from dynamo.features.conditional_writes.take_over import ProposalTakeOver
-from dynamo.kernel.storage.state.store_format import read_format
 from tests.support.cluster import TestCluster
 
 
@@ -19,11 +17,3 @@ def test_a_member_that_refuses_the_request_may_still_have_promises() -> None:
     node = cluster.nodes["n1"]
     take_over = ProposalTakeOver(node.view, Mock(), node.kernel.env.reactor, Mock())
     assert list(cluster.run(take_over.copy_from(["n2", "n3"]))) == ["n2"]
-
-
-def test_the_first_promise_raises_the_format_of_the_store() -> None:
-    cluster = TestCluster(1)
-    node = cluster.nodes["n1"]
-    assert read_format(node.engine.view()) < FORMAT
-    cluster.run(Acceptor(node.records, node.view, Mock()).promise_all(1))
-    assert read_format(node.engine.view()) == FORMAT

@@ -52,7 +52,7 @@ def test_an_empty_store_is_not_old() -> None:
 
 def test_a_member_without_a_stored_version_is_old() -> None:
     disk = Disk()
-    store = ProtocolVersionStore(disk.engine, disk.committer)
+    store = ProtocolVersionStore(disk.engine, disk.records.committer)
     members = {"n2": MemberVersion(0, 1, 1), "n3": MemberVersion(8, 2, 1)}
     now(store.save_members(KnownVersions(members)))
     versions = [member.newest for member in store.load()[1].members.values()]
