@@ -129,8 +129,8 @@ class BucketExists(CallersFault):
     code = "bucket_exists"
     http_status = 409
 
-    def __init__(self, bucket: str) -> None:
-        super().__init__(f"A bucket named {bucket!r} already exists.")
+    def __init__(self, bucket: str, advice: str = "") -> None:
+        super().__init__(f"A bucket named {bucket!r} already exists. {advice}".rstrip())
         self.bucket = bucket
 
 

@@ -26,7 +26,12 @@ from dynamo.client.known_members import CachedCluster
 from dynamo.client.login import NO_LOGIN, Login
 from dynamo.client.network_errors import COMMAND_ADVICE, ErrorAdvice, NetworkError, explain_outage
 from dynamo.client.node_list import NodeList, display_url
-from dynamo.client.node_release import RELEASE_ADVICE, check_access_release, check_cluster_release
+from dynamo.client.node_release import (
+    RELEASE_ADVICE,
+    check_access_release,
+    check_bucket_release,
+    check_cluster_release,
+)
 from dynamo.client.queue_wait import CHECK_INTERVAL_S, RequestTimeoutExtender
 from dynamo.text.phrases import escape_control_chars
 
@@ -143,7 +148,7 @@ class NodeClient:
         described at `exchange`.
         """
         request_headers = dict(headers or {})
-        is_new_key = method in ("PUT", "DELETE") and "idempotency-key" not in map(
+        is_new_key = method in ("PUT", "PATCH", "DELETE") and "idempotency-key" not in map(
             str.lower, request_headers
         )
         if is_new_key:
@@ -175,6 +180,7 @@ class NodeClient:
                     response = second_response
         if response.status > 300 and response.status not in (304, *accept):
             failure = self.make_failure(response)
+            check_bucket_release(display_url(self._last_node), f"{method} {target}", failure)
             raise failure if repeat else _add_unknown_outcome_note(failure)
         return response
 

@@ -5,6 +5,7 @@ Only the responses from which a command learns the members are checked, so this 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -13,6 +14,8 @@ from dynamo.text.phrases import escape_control_chars
 from dynamo.text.releases import OLDEST_RELEASE, release_sort_key
 
 RELEASE_ADVICE = f"Check that the node runs release {OLDEST_RELEASE} or later."
+
+_BUCKET_CHANGE = re.compile(r"PATCH /v1/buckets/[^/]+|DELETE /v1/buckets/[^/]+\?recursive=true")
 
 
 class UnsupportedRelease(Failure):
@@ -34,6 +37,17 @@ def check_cluster_release(address: str, cluster: Mapping[str, Any]) -> None:
             release = member.get("version") or ""
             if release_sort_key(release) < release_sort_key(OLDEST_RELEASE):
                 raise UnsupportedRelease(address, release)
+
+
+def check_bucket_release(address: str, request_line: str, failure: Failure) -> None:
+    """Check the node that has refused a request, given as "METHOD TARGET"."""
+    is_unknown = failure.code in ("method_not_allowed", "bad_parameter")
+    if is_unknown and _BUCKET_CHANGE.fullmatch(request_line):
+        raise Failure(
+            f"{address} runs an earlier release, which changes and deletes buckets in another way. "
+            "The bucket is unchanged. Upgrade the node, or use the client of its release.",
+            ends_all=True,
+        )
 
 
 def check_access_release(address: str, access: Mapping[str, Any]) -> None:

@@ -59,36 +59,40 @@ class BucketEditor:
         return node
 
     async def put(self, change: BucketChangeJson) -> tuple[str, Bucket, bool]:
-        """Create the bucket, or update its properties. Return what `put_bucket` does."""
+        """Create the bucket, or confirm that it has these properties. Raises `BucketExists`.
+
+        Return what `put_bucket` does.
+        """
         permissions = permissions_of(self._request)
         properties = change.apply_to(BucketProperties(owner=permissions.owner_of_new_bucket()))
-        if properties.public:
-            permissions.require("ShareBucket", self._name)
 
         def check_client_left() -> bool:
             # Another client may have created the bucket since the first check.
             permissions.require_create_bucket(self._name)
             return self._request.check_client_left()
 
-        def edit(old: BucketProperties) -> BucketProperties:
+        def confirm(old: BucketProperties) -> BucketProperties:
             self._discard_creation()
-            new = change.apply_to(old)
-            self._record(old, new)
-            return new
+            if differences := change.list_differences(old):
+                raise BucketExists(
+                    self._name,
+                    f"It has another value for {', '.join(differences)}, and a PUT changes "
+                    "nothing. To change it, use PATCH, or `dynamo bucket set` of this release.",
+                )
+            return old
 
-        if (review := self._coordinator.extensions.settings) is not None and change.n is not UNSET:
-            self._space_warnings = await review.check_space(self._name, properties)
+        await self._review(change)
         if change.dry_run:
             bucket = await self._begin_preview()
             permissions.require_create_bucket(self._name)
-            new = change.apply_to(bucket.properties) if bucket.exists else properties
+            new = confirm(bucket.properties) if bucket.exists else properties
             return self._coordinator.name, await self._preview(bucket, new), not bucket.exists
         if not self._coordinator.buckets.table.get(self._name).exists:
             self._record(None, properties)
         node, bucket, is_new = await self._coordinator.put_bucket(
             self._name,
             properties,
-            edit=edit,
+            edit=confirm,
             attempt=self._read_attempt(),
             client_left=check_client_left,
         )
@@ -96,6 +100,30 @@ class BucketEditor:
             self._record(None, properties)
         self._add_warnings()
         return node, bucket, is_new
+
+    async def change_properties(self, change: BucketChangeJson) -> Bucket:
+        """Update the given properties. Raises what `BucketCoordinator.change_properties` does."""
+
+        def edit(old: BucketProperties) -> BucketProperties:
+            new = change.apply_to(old)
+            self._record(old, new)
+            return new
+
+        await self._review(change)
+        if change.dry_run:
+            bucket = await self._begin_preview()
+            if not bucket.exists:
+                raise NoSuchBucket(self._name)
+            return await self._preview(bucket, change.apply_to(bucket.properties))
+        self._coordinator.replicas.require_joined()
+        bucket = await self._coordinator.buckets.change_properties(
+            self._name,
+            edit,
+            attempt=self._read_attempt(),
+            client_left=self._request.check_client_left,
+        )
+        self._add_warnings()
+        return bucket
 
     async def change_documents(self, edit: EditDocuments) -> Bucket:
         """Update configuration entries. Raises what `BucketCoordinator.change_documents` does."""
@@ -133,6 +161,14 @@ class BucketEditor:
             if (new := table.get(self._name)).exists:
                 self._record(old.properties if old.exists else None, new.properties)
                 self._add_warnings()
+
+    async def _review(self, change: BucketChangeJson) -> None:
+        """Require the permission to make the bucket public, and check the space for `n`."""
+        properties = change.apply_to(BucketProperties())
+        if properties.public:
+            permissions_of(self._request).require("ShareBucket", self._name)
+        if (review := self._coordinator.extensions.settings) is not None and change.n is not UNSET:
+            self._space_warnings = await review.check_space(self._name, properties)
 
     def _read_attempt(self) -> Attempt | None:
         """Return the idempotency key, unless the route does not offer one."""

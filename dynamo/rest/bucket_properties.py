@@ -18,7 +18,7 @@ _Bytes = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1, description="a number o
 
 
 class BucketChangeJson(msgspec.Struct, forbid_unknown_fields=True):
-    """The properties to change. Null resets one to its default; omitted ones are unchanged."""
+    """Properties of a bucket. Null means the default. A change keeps those that it omits."""
 
     n: ReplicaCountParam | UnsetType | None = UNSET
     """The replication factor."""
@@ -67,6 +67,11 @@ class BucketChangeJson(msgspec.Struct, forbid_unknown_fields=True):
                     "be more than n. Set both in one request.",
                 )
         return updated
+
+    def list_differences(self, current: BucketProperties) -> list[str]:
+        """Return the names of the properties that this would change."""
+        old, new = map(msgspec.structs.asdict, (current, self.apply_to(current)))
+        return [name for name in new if new[name] != old[name]]
 
 
 def overlay_documents(old: BucketProperties, documents: Mapping[str, str]) -> BucketProperties:

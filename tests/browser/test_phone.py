@@ -62,7 +62,7 @@ async def test_the_names_of_keys_buckets_and_files_stay_whole(tmp_path, browser)
             ("PUT", f"buckets/{BUCKET}/objects/presentation.txt", {}),
             ("PUT", f"buckets/{BUCKET}/objects/photographs/a.txt", {}),
             ("PUT", "buckets/correspondence", {}),
-            ("DELETE", "buckets/correspondence", {}),
+            ("DELETE", "buckets/correspondence?recursive=true", {}),
         ):
             credential = "owner.a-long-secret" if "/objects/" in path else TOKEN
             headers = {"Authorization": f"Bearer {credential}"}

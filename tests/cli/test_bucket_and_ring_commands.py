@@ -67,7 +67,7 @@ def test_bucket_make_does_not_reset_an_existing_bucket(store: ScriptedNode) -> N
 def test_set_keeps_the_other_properties(store: ScriptedNode) -> None:
     assert run_command("bucket", "set", "photos", "--r", "2", url=store.url).exit_code == 0
     assert run_command("bucket", "set", "photos", "--w", "1", url=store.url).exit_code == 0
-    assert sent(store, "PUT")[-1] == {"w": 1}
+    assert sent(store, "PATCH")[-1] == {"w": 1}
     bucket = json.loads(run_command("bucket", "show", "photos", "--json", url=store.url).stdout)
     assert (bucket["r"], bucket["w"]) == (2, 1)
     assert run_command("bucket", "set", "photos", url=store.url).exit_code == 2
@@ -78,11 +78,11 @@ def test_bucket_set_can_unset_properties(store: ScriptedNode) -> None:
     """The node gives a property without a value the cluster's default."""
     now = {"n": 5, "r": 2, "w": "quorum", "quorum": "strict", "max_bytes": 7, "conflicts": "latest"}
     store.prepare("GET /v1/buckets/photos", Reply(200, now))
-    store.prepare("PUT /v1/buckets/photos", Reply(200, {}))
+    store.prepare("PATCH /v1/buckets/photos", Reply(200, {}))
     usual = [word for name in ("--n", "--r", "--w", "--quorum") for word in (name, "default")]
     args = ("bucket", "set", "photos", *usual, "--max", "none")
     assert run_command(*args, url=store.url).exit_code == 0
-    assert sent(store, "PUT") == [dict.fromkeys(now.keys() - {"conflicts"})]
+    assert sent(store, "PATCH") == [dict.fromkeys(now.keys() - {"conflicts"})]
 
 
 @pytest.mark.parametrize("args", [["--n", "0"], ["--w", "some"], ["--conflicts", "none"]])
@@ -130,7 +130,7 @@ def test_bucket_delete_succeeds_if_an_earlier_attempt_deleted_it(store: Scripted
     [
         ("DELETE", ["bucket", "rm", "photos", "--yes"]),
         ("PUT", ["bucket", "make", "new"]),
-        ("PUT", ["bucket", "set", "photos", "--n", "3"]),
+        ("PATCH", ["bucket", "set", "photos", "--n", "3"]),
     ],
 )
 def test_all_attempts_share_one_idempotency_key(

@@ -20,7 +20,7 @@ def test_discarding_siblings_asks_on_a_terminal(
         "dynamo.cli_support.session.sys", SimpleNamespace(stdin=terminal, stderr=terminal)
     )
     assert "Continue?" in run_command(*LATEST, url=store.url, input=typed).stderr
-    assert len(store.requests("PUT")) == changes
+    assert len(store.requests("PATCH")) == changes
 
 
 @pytest.mark.parametrize("flags", [(), ("--yes", "--json")])
@@ -28,7 +28,7 @@ def test_a_script_that_discards_siblings_only_gets_a_warning(
     store: ScriptedNode, flags: tuple[str, ...]
 ) -> None:
     result = run_command(*LATEST, *flags, url=store.url)
-    assert (result.exit_code, len(store.requests("PUT"))) == (0, 1)
+    assert (result.exit_code, len(store.requests("PATCH"))) == (0, 1)
     assert "siblings" in result.stderr
 
 

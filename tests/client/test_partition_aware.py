@@ -135,7 +135,7 @@ def test_writes_move_to_the_next_owner_and_back(four):
 @pytest.mark.parametrize("conflicts", ["siblings", "latest"])
 def test_a_write_through_a_recovered_node_replaces_what_it_missed(four, conflicts):
     client = four.connect()
-    four.store.call(ROOT, "PUT /v1/buckets/box", {"conflicts": conflicts})
+    four.store.call(ROOT, "PATCH /v1/buckets/box", {"conflicts": conflicts})
     first = four.owners("k")[0]
     client.put("box", "k", b"1")
     four.disconnect(first)
@@ -254,7 +254,7 @@ def test_a_request_that_an_owner_denies_goes_through_the_balancer(one):
 
 
 def test_a_public_bucket_reveals_no_addresses(one):
-    one.store.call(ROOT, "PUT /v1/buckets/box", {"public": "list"})
+    one.store.call(ROOT, "PATCH /v1/buckets/box", {"public": "list"})
     assert one.store.call(NOBODY, f"GET {RING}").status == 403
     one.connect(NOBODY).get("box", "open")
     assert one.take_targets() == ["balancer"]

@@ -130,7 +130,7 @@ OWN = [
 FORM = {"Content_Type": "application/x-www-form-urlencoded"}
 CHANGES = [
     ("PUT", "/v1/buckets/c", b""),
-    ("DELETE", "/v1/buckets/b", b""),
+    ("DELETE", "/v1/buckets/b?recursive=true", b""),
     ("PUT", "/v1/buckets/b/objects/k", b"x"),
     ("PUT", "/v1/buckets/b/objects/k", b"x" * 100_000),
     ("DELETE", "/v1/buckets/b/objects/k", b""),

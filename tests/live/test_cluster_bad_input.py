@@ -269,7 +269,7 @@ def test_the_cluster_port_rejects_requests_of_web_pages(cluster: Cluster) -> Non
         (b"DELETE /create/file/", "POST"),
         (b"POST /file/b/x", "GET, HEAD"),
         (b"POST /v1/buckets/b/objects/x", "DELETE, GET, HEAD, PUT"),
-        (b"PATCH /v1/buckets/b", "DELETE, GET, HEAD, PUT"),
+        (b"POST /v1/buckets/b", "DELETE, GET, HEAD, PATCH, PUT"),
         (b"POST /metrics", "GET, HEAD"),
     ],
 )

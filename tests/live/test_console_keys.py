@@ -236,7 +236,7 @@ async def test_an_upload_continues_after_a_new_log_in(
 async def test_a_public_bucket_can_be_seen_without_a_key(node: Cluster, browser: Browser) -> None:
     await make_key(node, "open")
     await make_key(node, "closed")
-    assert (await ask(node, "PUT", "buckets/open", {"public": "list"})).status == 200
+    assert (await ask(node, "PATCH", "buckets/open", {"public": "list"})).status == 200
     page = browser.open(f"{node.url_for('n1')}/#/files/open/")
     page.wait("document.querySelector('[data-name=\"a.svg\"]')", SOON_S)
     assert not page.js("document.querySelector('.login')")

@@ -54,7 +54,7 @@ class Owner:
         return answer
 
     async def keep_versions(self):
-        await self.ask("PUT", "", {"conflicts": "latest"})
+        await self.ask("PATCH", "", {"conflicts": "latest"})
         await self.ask("PUT", "/settings", {"versioning": "on"})
 
     async def file(self, method, key, body=None):

@@ -73,7 +73,7 @@ async def asleep(cluster: Cluster, name: str) -> AsyncIterator[None]:
 
 
 async def make_bucket(cluster: Cluster, bucket: str, properties: bytes = b"{}") -> Answer:
-    """Create or change a bucket through n1."""
+    """Create a bucket through n1."""
     path = f"/v1/buckets/{bucket}"
     return await cluster.ask("n1", "PUT", path, properties, seconds=CHANGE_S)
 
@@ -211,7 +211,9 @@ async def test_a_late_delete_does_not_affect_a_new_bucket_of_the_same_name(
     bucket, first = await bucket_of_another(cluster, f"anew-{turn}-")
     paths = [f"/v1/buckets/{bucket}/objects/{number}" for number in range(KEYS)]
     async with asleep(cluster, first):
-        deleted = await cluster.ask("n1", "DELETE", f"/v1/buckets/{bucket}", seconds=CHANGE_S)
+        deleted = await cluster.ask(
+            "n1", "DELETE", f"/v1/buckets/{bucket}?recursive=true", seconds=CHANGE_S
+        )
         assert deleted.status == 204
         assert (await make_bucket(cluster, bucket)).status == 201
         await all_put(cluster, dict.fromkeys(paths, "n1"), b"new")
@@ -230,6 +232,7 @@ async def test_a_late_change_of_a_bucket_does_not_undo_a_newer_one(
         return [found for answer in await gather(asked) if (found := answer.json())["r"] != 3]
 
     async with asleep(cluster, first):
-        assert (await make_bucket(cluster, bucket, b'{"r": 1}')).status == 200
-        assert (await make_bucket(cluster, bucket, b'{"r": 3}')).status == 200
+        for change in (b'{"r": 1}', b'{"r": 3}'):
+            path = f"/v1/buckets/{bucket}"
+            assert (await cluster.ask("n1", "PATCH", path, change, seconds=CHANGE_S)).status == 200
     await stays_right(undone)

@@ -59,7 +59,7 @@ REQUESTS: list[tuple[str, str, bytes | None, dict[str, str]]] = [
     ("GET", "/v1/buckets/asked/objects", None, {}),
     ("GET", "/v1/ring/asked/a/b", None, {}),
     ("DELETE", FILE, None, {}),
-    ("DELETE", "/v1/buckets/asked", None, {}),
+    ("DELETE", "/v1/buckets/asked?purge=true", None, {}),
     ("GET", FILE, None, {}),
     *(("GET", path, None, {}) for path in ("/status/", "/readyz", "/v1/cluster", "/v1/repair")),
     ("GET", "/v1/ring/plan?join=n9", None, {}),
@@ -110,10 +110,12 @@ class Upgrade:
             path = f"/v1/buckets/of-{first}"
             await self.ask(201, first, "PUT", path)
             for r, node in enumerate(names):
-                await self.ask(200, node, "PUT", path, b'{"r": %d}' % (1 + r % 3))
+                change = b'{"r": %d}' % (1 + r % 3)
+                is_old = (await self.cluster.ask(node, "PATCH", path)).status == 405
+                await self.ask(200, node, "PUT" if is_old else "PATCH", path, change)
                 for other in names:
                     assert (await self.ask(200, other, "GET", path)).json()["r"] == 1 + r % 3
-            await self.ask(204, names[0], "DELETE", path)
+            await self.ask(204, names[0], "DELETE", f"{path}?purge=true")
             await self.ask(404, first, "GET", path)
 
     async def use_conditions(self, release: Release) -> None:

@@ -109,6 +109,6 @@ def test_the_advice_restores_s3_reads() -> None:
     (problem,) = store.critical_problems()
     assert any(way["command"].startswith("dynamo bucket set photos --r 1") for way in problem["do"])
     headers = {"Content-Type": "application/json"}
-    answer = store.s3.ask("PUT", "/v1/buckets/photos", b'{"r": 1}', headers, port=API_PORT)
+    answer = store.s3.ask("PATCH", "/v1/buckets/photos", b'{"r": 1}', headers, port=API_PORT)
     assert (answer.status, store.count_failing_s3_reads()) == (200, 0)
     assert store.ask("/v1/redundancy")["unavailable_buckets"] == {**NONE, "write": ["photos"]}

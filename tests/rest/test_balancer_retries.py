@@ -132,7 +132,8 @@ def test_a_resent_bucket_change_succeeds_and_changes_nothing(store, port, prefix
     key = balancer_key()
 
     def send(method, at):
-        return store.ask(method, prefix + name, b"", key, at=at, port=port).status
+        query = "?recursive=true" * ((method, port) == ("DELETE", API_PORT))
+        return store.ask(method, prefix + name + query, b"", key, at=at, port=port).status
 
     created = send("PUT", "n1")
     assert send("DELETE", "n1") == 204
@@ -207,7 +208,7 @@ def test_s3_errors_have_an_outcome() -> None:
     assert store.get("k").headers["x-dynamo-outcome"] == "rejected"
 
 
-@pytest.mark.parametrize("method", ["PUT", "DELETE", "POST"])
+@pytest.mark.parametrize("method", ["PUT", "PATCH", "DELETE", "POST"])
 def test_a_proxy_may_have_resent_an_idempotent_method_without_a_key(method) -> None:
     store = S3Cluster(1, **WITH_KEYS)
     path = "/create/bucket/" if method == "POST" else "/v1/buckets/box"

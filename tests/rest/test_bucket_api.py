@@ -35,8 +35,8 @@ def test_update_preserves_omitted_properties():
     made = ask(s3, "PUT", "buckets/b", b'{"n": 3, "w": 3, "public": "read", "max_bytes": 9}')
     assert [warning["kind"] for warning in made.pop("warnings")] == ["opens_more"]
     assert ask(s3, "PUT", "buckets/b", at="n2") == made
-    assert ask(s3, "PUT", "buckets/b", b'{"public": null}', "n3") == {**made, "public": None}
-    assert "w = 3 and n = 2" in ask(s3, "PUT", "buckets/b", b'{"n": 2}')["detail"]
+    assert ask(s3, "PATCH", "buckets/b", b'{"public": null}', "n3") == {**made, "public": None}
+    assert "w = 3 and n = 2" in ask(s3, "PATCH", "buckets/b", b'{"n": 2}')["detail"]
 
 
 def test_errors_in_a_body_name_the_field_the_value_and_the_remedy():

@@ -24,7 +24,7 @@ def admin(store: Audited, method: str, path: str) -> Answer:
 
 
 def test_a_delete_without_a_file_name_is_audited_and_can_be_undone(store: Audited) -> None:
-    assert store.app("DELETE", "/v1/buckets/box/", port=API_PORT).status == 204
+    assert store.app("DELETE", "/v1/buckets/box/?recursive=true", port=API_PORT).status == 204
     assert store.told("file=box/cat", "kind", "file") == [("delete", "box/")]
     (listed,) = json.loads(admin(store, "GET", "/v1/deleted-buckets").body)["buckets"]
     assert (listed["name"], listed["id"], listed["bytes"]) == ("box", 1, 3)
@@ -42,7 +42,7 @@ def test_a_purged_bucket_cannot_be_undeleted(store: Audited) -> None:
 
 
 def test_a_key_that_was_revoked_meanwhile_stays_revoked(store: Audited) -> None:
-    admin(store, "DELETE", "/v1/buckets/box")
+    admin(store, "DELETE", "/v1/buckets/box?recursive=true")
     admin(store, "DELETE", f"/v1/keys/{store.key['id']}")
     assert admin(store, "POST", UNDELETE).status == 204
     assert store.app("GET", "/box/cat").status == 403

@@ -71,7 +71,7 @@ def test_the_longest_part_list_may_have_quoted_numbers():
 
 
 def test_three_decimals_are_accepted_with_a_warning():
-    response = Store().call(ROOT, "PUT /v1/buckets/box", {"max_bytes": "10.000 GB"})
+    response = Store().call(ROOT, "PATCH /v1/buckets/box", {"max_bytes": "10.000 GB"})
     assert json.loads(response.body)["max_bytes"] == 10**10
     assert "write 10000 GB or 10 GB" in response.headers["x-dynamo-warning"]
 

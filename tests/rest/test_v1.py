@@ -59,7 +59,7 @@ def test_a_bucket_is_created_changed_and_deleted(client: Client) -> None:
     assert (head.status, head.body) == (200, b"")
 
     assert client.ask("PUT", path).json() == expected
-    changed = client.ask("PUT", path, b'{"n": null, "conflicts": null}')
+    changed = client.ask("PATCH", path, b'{"n": null, "conflicts": null}')
     assert (changed.status, changed.json()["n"], changed.json()["w"]) == (200, None, "quorum")
     assert changed.json()["conflicts"] == "siblings"
     assert [b["name"] for b in client.ask("GET", "/v1/buckets").json()["buckets"]] == [
@@ -67,9 +67,10 @@ def test_a_bucket_is_created_changed_and_deleted(client: Client) -> None:
         "new one",
     ]
 
-    assert client.ask("DELETE", path).status == 204
+    assert client.ask("DELETE", f"{path}?recursive=true").status == 204
     assert problem(client.ask("GET", path)) == (404, "no_such_bucket")
-    assert problem(client.ask("DELETE", path)) == (404, "no_such_bucket")
+    assert problem(client.ask("PATCH", path, b'{"n": 1}')) == (404, "no_such_bucket")
+    assert problem(client.ask("DELETE", f"{path}?recursive=true")) == (404, "no_such_bucket")
     assert client.ask("HEAD", path).status == 404
 
 
@@ -423,7 +424,7 @@ def test_an_idempotency_key_that_is_empty_or_too_long_is_rejected(client: Client
     ("method", "path", "allow"),
     [
         ("POST", "/v1/buckets", "GET, HEAD"),
-        ("POST", B, "DELETE, GET, HEAD, PUT"),
+        ("POST", B, "DELETE, GET, HEAD, PATCH, PUT"),
         ("POST", B + "/objects", "DELETE, GET, HEAD"),
         ("POST", K, "DELETE, GET, HEAD, PUT"),
         ("PATCH", K, "DELETE, GET, HEAD, PUT"),

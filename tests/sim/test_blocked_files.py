@@ -118,7 +118,10 @@ def test_the_named_command_ends_a_blocked_decommission(kind, damage):
     leaver, witness = cluster.owners
     damage(cluster)
     if kind == "deleted":
-        assert cluster.request(request_bytes(b"DELETE", b"/v1/buckets/docs", [])).status == 204
+        assert (
+            cluster.request(request_bytes(b"DELETE", b"/v1/buckets/docs?recursive=true", [])).status
+            == 204
+        )
     leave = request_bytes(b"POST", b"/v1/cluster/leave", [], b'{"force": true}')
     assert cluster.request(leave, leaver).status == 202
     cluster.wait_for(lambda: KEY in cluster.read_wait_reason())

@@ -37,7 +37,7 @@ def play(machines, machine, bucket, history, key, **properties):
             path = f"{bucket}/{key}" if number == len(steps) else f"{bucket}/{key}-deleted"
             machines.put(machine, path, key.encode())
         else:
-            query = "?purge=true" if step == "purge" else ""
+            query = "?purge=true" if step == "purge" else "?recursive=true"
             call(machines, machine, "DELETE", f"/v1/buckets/{bucket}{query}")
 
 
@@ -138,7 +138,7 @@ def test_a_member_that_returns_after_the_merge_undoes_no_later_change():
         play(machines, 3, bucket, "new", "interim")
     merge(machines, (1, 3, 4, 5))
     machines.create_bucket(1, "kept", max_bytes=10**7)
-    call(machines, 1, "DELETE", "/v1/buckets/recreated")
+    call(machines, 1, "DELETE", "/v1/buckets/recreated?recursive=true")
     machines.create_bucket(1, "recreated")
     machines.start(2, seeds=members)
     machines.await_health(members)

@@ -262,7 +262,7 @@ def test_a_bucket_is_retained_although_the_release_of_a_member_is_unknown():
     fleet.start(1, seeds=members)
     fleet.wait_until(lambda: fleet.is_serving(1), "n1 did not serve")
     assert fleet.view(1).protocol.members_before(OLDEST) == ["n4"]
-    call(fleet, 1, "DELETE", "/v1/buckets/b")
+    call(fleet, 1, "DELETE", "/v1/buckets/b?recursive=true")
 
     fleet.await_health(members)
     call(fleet, 4, "POST", "/v1/deleted-buckets/b/undelete")
@@ -323,7 +323,7 @@ def test_a_setting_outlasts_a_merge_through_a_node_that_had_missed_it():
     fleet.create_bucket(1, "b")
     fleet.world.run_for(2)
     fleet.kill(3)
-    change = request_bytes(b"PUT", b"/v1/buckets/b", [], b'{"max_bytes": 1000}')
+    change = request_bytes(b"PATCH", b"/v1/buckets/b", [], b'{"max_bytes": 1000}')
     assert fleet.send(1, change).status == 200
     volumes = {machine: fleet.snapshot(machine) for machine in (1, 2)}
     start_interim(fleet, (1, 2), members)

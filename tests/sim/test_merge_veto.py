@@ -69,7 +69,7 @@ def run_alone(machines):
     start(machines, (1,), ())
     key = make_key(machines, 1, "tester")
     public = {"conflicts": "latest", "quorum": "strict", "public": "read"}
-    call(machines, 1, "PUT", "/v1/buckets/docs", public)
+    call(machines, 1, "PATCH", "/v1/buckets/docs", public)
     expiry = {"expiry": [{"prefix": "", "days": 1}]}
     call(machines, 1, "PUT", "/v1/buckets/docs/settings", expiry, ROOT)
     assert write(machines, 1, "old")

@@ -105,11 +105,11 @@ class Changes:
         """Make and change a bucket, and make a key. Return the bucket's path and the key."""
         path = f"/v1/buckets/b{next(_numbers)}"
         self.ask("PUT", path)
-        self.ask("PUT", path, {"conflicts": "latest"})
+        self.ask("PATCH", path, {"conflicts": "latest"})
         return path, self.ask("POST", "/v1/keys", {"name": "bench"})
 
     def end(self, path: str, key: dict[str, str]) -> None:
-        self.ask("DELETE", path)
+        self.ask("DELETE", f"{path}?recursive=true")
         self.ask("DELETE", f"/v1/keys/{key['id']}")
 
 

@@ -262,6 +262,8 @@ class BucketClient:
                 headers = {"Content-Type": "application/x-www-form-urlencoded"}
             elif api == "s3" and not deletes:  # S3 deletes only empty buckets.
                 port, path = self.run.s3_ports[node], f"/{self.name}"
+            elif deletes:
+                path += "?recursive=true"
             patience = self.rng.choice(PATIENCE_S)
             answer = await self.http.ask(port, method, path, body, headers, patience=patience)
             status = answer.status

@@ -118,7 +118,8 @@ class Subject:
     def furnish(self, bucket: str) -> None:
         """Make things anew, because the requests so far may have deleted or spoilt them."""
         path = f"/v1/buckets/{bucket}"
-        self.call("accessKey", "PUT", path, {"conflicts": "latest", "quorum": "strict"})
+        self.call("accessKey", "PUT", path)
+        self.call("accessKey", "PATCH", path, {"conflicts": "latest", "quorum": "strict"})
         self.call("accessKey", "PUT", f"{path}/settings", {"versioning": "on"})
         self.call("accessKey", "PUT", f"{path}/objects/file", "content")
         self.call("adminToken", "PUT", "/v1/remotes/mock", {"url": self.mock.url})
@@ -131,7 +132,7 @@ class Subject:
         name = f"deleted-{next(self._numbers)}"
         self.call("accessKey", "PUT", f"/v1/buckets/{name}")
         self.call("accessKey", "PUT", f"/v1/buckets/{name}/objects/file", "content")
-        self.call("accessKey", "DELETE", f"/v1/buckets/{name}")
+        self.call("accessKey", "DELETE", f"/v1/buckets/{name}?recursive=true")
         return name
 
     def aim(self, case: Any) -> None:

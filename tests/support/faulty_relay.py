@@ -65,7 +65,7 @@ class _Handler(BaseHTTPRequestHandler):
             elif len(body) > 100_000:
                 self._respond(response, body, len(body) // 2)
 
-    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = relay
+    do_GET = do_HEAD = do_PUT = do_PATCH = do_POST = do_DELETE = relay
 
     def _read_raw_body(self):
         if not self.headers["Transfer-Encoding"]:

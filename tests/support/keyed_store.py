@@ -173,7 +173,7 @@ def open_bucket(store: Store) -> None:
     """Make the bucket public, and give it a policy that allows everything."""
     public = document(allow("*", "box", "box/*", Principal="*"))
     assert store.call(ROOT, "PUT /box?policy", public).status == 204
-    assert store.call(ROOT, "PUT /v1/buckets/box", {"public": "list"}).status == 200
+    assert store.call(ROOT, "PATCH /v1/buckets/box", {"public": "list"}).status == 200
 
 
 def assert_all_routes_reject(store: Store, token: str) -> None:

@@ -22,7 +22,7 @@ class LinkedStore(CommandedS3Cluster):
         for bucket in ("box", "public"):
             assert self.s3("PUT", f"/{bucket}", token=OWNER).status == 200
             assert self.s3("PUT", f"/{bucket}/a", b"old", OWNER).status == 200
-        assert self.rest("PUT", "/v1/buckets/public", {"public": "list"}, OWNER).status == 200
+        assert self.rest("PATCH", "/v1/buckets/public", {"public": "list"}, OWNER).status == 200
 
     def request_link(self, key: str = "a", **fields: Any) -> Answer:
         return self.rest("POST", "/v1/links", {"bucket": "box", "key": key, **fields}, OWNER)

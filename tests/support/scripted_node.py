@@ -211,7 +211,7 @@ def scripted_node(tls: SSLContext | None = None) -> Iterator[ScriptedNode]:
                 reply.stalls.wait()
             self.close_connection = reply.breaks_after is not None
 
-        do_PUT = do_POST = do_DELETE = do_HEAD = do_GET
+        do_PUT = do_PATCH = do_POST = do_DELETE = do_HEAD = do_GET
 
         def _body(self) -> bytes:
             if self.headers.get("Transfer-Encoding") != "chunked":

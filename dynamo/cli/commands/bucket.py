@@ -154,7 +154,7 @@ def make_bucket(session: Session, name: str, s3: bool, **properties: Any) -> Non
     if s3:
         _check_s3_options(name.removesuffix("/"), properties)
         properties |= S3_PROPERTIES
-    # A PUT would change a bucket that exists.
+    # A PUT would succeed for a bucket that exists with these properties.
     if client.request("GET", path, accept=(404,)).status != 404:
         raise Failure(
             f"Bucket {escape_control_chars(name)} already exists. Use `dynamo bucket set` to "
@@ -213,7 +213,7 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
         )
     is_n_confirmed = "n" in changes and not yes and _confirm_shortage(client, path, changes["n"])
     if changes:
-        response = client.request("PUT", path, body=changes)
+        response = client.request("PATCH", path, body=changes)
         print_warnings(response, except_for=["conflicts", *["n"] * is_n_confirmed])
     if "public" in changes and not (changes["public"] or bucket.get("public")):
         _warn_if_still_open(bucket)  # The node warns only of what a request changes.
@@ -343,7 +343,9 @@ def remove_bucket(session: Session, name: str, purge: bool, yes: bool) -> None:
         yes,
     )
     # The bucket existed a moment ago, so a 404 means that an earlier attempt deleted it.
-    response = client.request("DELETE", path, {"purge": "true"} if purge else {}, accept=(404,))
+    response = client.request(
+        "DELETE", path, {"purge" if purge else "recursive": "true"}, accept=(404,)
+    )
     if response.status != 404:
         session.report_result(response, "")
     shows_undo = sys.stderr.isatty() and not purge
@@ -419,7 +421,7 @@ def _confirm_shortage(client: NodeClient, path: str, copies: int | None) -> bool
     """On a terminal, ask before a replication factor that does not fit. Return True if it asked."""
     if not sys.stdin.isatty():
         return False
-    preview = client.request("PUT", path, body={"n": copies, "dry_run": True}, accept=(400,))
+    preview = client.request("PATCH", path, body={"n": copies, "dry_run": True}, accept=(400,))
     for warning in preview.json().get("warnings", ()):
         if warning["kind"] == "lacks_space":
             confirm_or_warn(escape_control_chars(warning["message"]))

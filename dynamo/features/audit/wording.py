@@ -13,7 +13,8 @@ ID_CHARS = 8
 _BUCKET_ACTIONS = {
     ("PUT /v1/buckets/<bucket>", 201): "create bucket",
     ("POST /create/bucket/", 200): "create bucket",
-    ("PUT /v1/buckets/<bucket>", 200): "change bucket",
+    ("PUT /v1/buckets/<bucket>", 200): "confirm bucket",
+    ("PATCH /v1/buckets/<bucket>", 200): "change bucket",
     ("POST /v1/deleted-buckets/<bucket>/undelete", 204): "undelete bucket",
     ("POST /v1/deleted-buckets/<bucket>/purge", 204): "purge bucket",
 }
@@ -23,6 +24,8 @@ def describe_action(entry: Mapping[str, Any]) -> tuple[str, str]:
     """Return what was done, such as "delete version", and to what."""
     action = entry["action"]
     target = entry.get("file") or entry["target"]
+    if action == "PUT /v1/buckets/<bucket>" and entry["status"] == 200 and entry.get("changes"):
+        return "change bucket", target  # The entry is from before PATCH.
     if bucket_action := _BUCKET_ACTIONS.get((action, entry["status"])):
         return bucket_action, target
     if action == "PUT /v1/buckets/<bucket>/settings":

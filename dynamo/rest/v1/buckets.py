@@ -1,4 +1,8 @@
-"""Buckets and their properties under `/v1`."""
+"""Buckets and their properties under `/v1`.
+
+HTTP libraries shorten `/v1/buckets/BUCKET/objects/..` to the bucket's own path. So whatever harms a
+bucket needs something that no request for a file has: the method PATCH, or a parameter.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,7 @@ import attrs
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from dynamo.errors import BucketExists, ResultReplaced, SettingsFull, TooManyBuckets
+from dynamo.errors import BadRequest, BucketExists, ResultReplaced, SettingsFull, TooManyBuckets
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
@@ -36,8 +40,9 @@ from dynamo.rest.permissions import permissions_of
 from dynamo.text.setting_changes import ChangeWarning
 from dynamo.text.timestamps import timestamp
 
-_PURGE: ParameterTypes = {
-    "purge": documented(bool, "Free the data immediately, so that it cannot be restored.")
+_DELETE_OPTIONS: ParameterTypes = {
+    "recursive": documented(bool, "Delete the bucket with its files. It or `purge` must be true."),
+    "purge": documented(bool, "Also free the data immediately, so that it cannot be restored."),
 }
 
 
@@ -112,24 +117,36 @@ class BucketsApi:
         body=BucketChangeJson,
         responses={
             200: ResponseSpec(
-                _ChangedBucketJson, "The existing bucket was updated.", COORDINATOR_HEADER
+                _ChangedBucketJson, "The bucket exists with these properties.", COORDINATOR_HEADER
             ),
             201: ResponseSpec(_ChangedBucketJson, "The bucket was created.", COORDINATOR_HEADER),
         },
         errors=(TooManyBuckets, BucketExists, ResultReplaced, SettingsFull),
     )
     async def put_bucket(self, request: Request, bucket: str) -> HttpResponse:
-        """Create a bucket, or update the given properties."""
+        """Create a bucket, or confirm that it exists with the given properties."""
         name = decode_bucket(bucket)
-        change = await read_json(
-            request, BucketChangeJson, code="bad_properties", label="bucket's properties"
-        )
-        node, stored_bucket, is_new = await BucketEditor(self.coordinator, request, name).put(
-            change
-        )
-        content = _ChangedBucketJson(*msgspec.structs.astuple(_bucket_json(stored_bucket)))
-        content.warnings = list(request.warnings) or UNSET
+        editor = BucketEditor(self.coordinator, request, name)
+        node, stored_bucket, is_new = await editor.put(await _read_properties(request))
+        content = _changed_bucket_json(request, stored_bucket)
         return json_response(content, 201 if is_new else 200, _coordinator_headers(node))
+
+    @app.route("/v1/buckets/<bucket>", methods=["PATCH"])
+    @describe(
+        "Buckets",
+        needs="configure",
+        balancing="repeat",
+        headers=IDEMPOTENCY_HEADER,
+        body=BucketChangeJson,
+        responses={200: ResponseSpec(_ChangedBucketJson, headers=COORDINATOR_HEADER)},
+        errors=(ResultReplaced, SettingsFull),
+    )
+    async def change_bucket(self, request: Request, bucket: str) -> HttpResponse:
+        """Change the given properties of a bucket."""
+        editor = BucketEditor(self.coordinator, request, decode_bucket(bucket))
+        stored_bucket = await editor.change_properties(await _read_properties(request))
+        content = _changed_bucket_json(request, stored_bucket)
+        return json_response(content, 200, _coordinator_headers(self.coordinator.name))
 
     @app.route("/v1/buckets/<bucket>", methods=["GET"])
     @describe(
@@ -148,7 +165,7 @@ class BucketsApi:
         "Buckets",
         needs="DeleteBucket",
         balancing="repeat",
-        query=_PURGE,
+        query=_DELETE_OPTIONS,
         headers=IDEMPOTENCY_HEADER,
         responses={204: ResponseSpec(None, "The bucket was deleted.", COORDINATOR_HEADER)},
         errors=(ResultReplaced,),
@@ -156,8 +173,16 @@ class BucketsApi:
     async def delete_bucket(self, request: Request, bucket: str) -> HttpResponse:
         """Delete a bucket with all its files. It can be restored during the grace period."""
         name = decode_bucket(bucket)
-        purge = read_flag(read_query(request, _PURGE), "purge")
+        params = read_query(request, _DELETE_OPTIONS)
+        recursive, purge = read_flag(params, "recursive"), read_flag(params, "purge")
         await reject_bucket_options(request, name)
+        if not (recursive or purge):
+            raise BadRequest(
+                "bad_parameter",
+                f"Nothing was deleted. To delete the bucket {name!r} with all its files, add "
+                "?recursive=true, or use `dynamo bucket rm` of this release. If you meant a file, "
+                "your HTTP library has removed the `..` from its name.",
+            )
         node, _ = await self.coordinator.delete_bucket(
             name,
             purge=purge,
@@ -180,6 +205,18 @@ class BucketsApi:
             )
             for bucket in buckets
         ]
+
+
+async def _read_properties(request: Request) -> BucketChangeJson:
+    return await read_json(
+        request, BucketChangeJson, code="bad_properties", label="bucket's properties"
+    )
+
+
+def _changed_bucket_json(request: Request, bucket: Bucket) -> _ChangedBucketJson:
+    content = _ChangedBucketJson(*msgspec.structs.astuple(_bucket_json(bucket)))
+    content.warnings = list(request.warnings) or UNSET
+    return content
 
 
 def _bucket_json(bucket: Bucket) -> _BucketJson:

@@ -76,7 +76,7 @@ def request_bytes(
     """Serialize an HTTP request, adding `Content-Length` if needed."""
     lines = [method + b" " + target + b" HTTP/1.1\r\nHost: localhost"]
     lines += [name + b": " + value for name, value in headers]
-    if body or method in (b"PUT", b"POST"):
+    if body or method in (b"PUT", b"POST", b"PATCH"):
         lines.append(b"Content-Length: %d" % len(body))
     return b"\r\n".join(lines) + b"\r\n\r\n" + body
 

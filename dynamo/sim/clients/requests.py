@@ -88,7 +88,7 @@ def get_changes(bucket: str, options: Mapping[str, str]) -> bytes:
 
 
 def put_bucket(bucket: str, properties: BucketProperties) -> bytes:
-    """Return a request that creates a bucket with these properties, or sets them if it exists."""
+    """Return a request that creates a bucket with these properties, unless it exists."""
     settings = {name: getattr(properties, name) for name in ("n", "r", "w", "conflicts", "quorum")}
     path = f"/v1/buckets/{encode_segment(bucket)}".encode()
     return request_bytes(b"PUT", path, [], msgspec.json.encode(settings))

@@ -207,9 +207,8 @@ class CommandRunner(StepRunner):
             now = machine.node.kernel.cluster.agreed_clock()
             grace_s = machine.config.limits.deleted_bucket_grace
             self._watch_grace(now + grace_s, self.cluster.world.elapsed() + grace_s)
-        return self._change(
-            {existence_of("deletable"): None}, host, "DELETE", "/v1/buckets/deletable"
-        )
+        path = "/v1/buckets/deletable?recursive=true"
+        return self._change({existence_of("deletable"): None}, host, "DELETE", path)
 
     def _watch_grace(self, ends_at: float, really_ends_at: float) -> None:
         """Allow a purge once a node's agreed clock ends the grace period.
@@ -260,14 +259,15 @@ class CommandRunner(StepRunner):
         return True
 
     def _select_bucket(self, step: PlannedFault) -> str:
-        """Return the path of a bucket that is never deleted, since a PUT would recreate it."""
+        """Return the path of a bucket that is never deleted."""
         names = [b.name for b in self._ledger.buckets if b.name not in ("deletable", "branch")]
         return f"/v1/buckets/{self._step_rng(step).choice(names)}"
 
     def set_fields(self, host: str, path: str, fields: dict[str, object]) -> bool:
         values = {(path, field): value for field, value in fields.items()}
         body = {field: value for field, value in fields.items() if field != "name"}
-        return self._change(values, host, "PUT", path, body)
+        is_put = "name" in fields or path.endswith("/settings")
+        return self._change(values, host, "PUT" if is_put else "PATCH", path, body)
 
     def _change(
         self, values: dict[Setting, object], host: str, method: str, path: str, body: object = None

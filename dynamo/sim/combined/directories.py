@@ -266,7 +266,8 @@ class DirectoryRunner(StepRunner):
         for number, bucket in enumerate(self._ledger.buckets, rng.randrange(4)):
             for path, body in (("", {}), *rng.sample(TRIAL_SETTINGS, number % 4)):
                 if bucket.name not in ("deletable", "branch"):
-                    cluster.request(name, "PUT", f"/v1/buckets/{bucket.name}{path}", body)
+                    method = "PATCH" if body and not path else "PUT"
+                    cluster.request(name, method, f"/v1/buckets/{bucket.name}{path}", body)
                     is_configured |= "public" in body or "expiry" in body
                     if "expiry" in body:
                         self._ledger.trial_rules.add((host, bucket.name))

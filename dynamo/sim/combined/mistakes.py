@@ -87,7 +87,7 @@ class MistakeRunner(StepRunner):
         other_hosts = [name for name in cluster.active_hosts() if name != host]
         if not other_hosts or self.checks.has_wrong_clocks:
             return False
-        cluster.request(other_hosts[0], "DELETE", "/v1/buckets/branch")
+        cluster.request(other_hosts[0], "DELETE", "/v1/buckets/branch?recursive=true")
         cluster.world.run_for(step.seconds)
         node = cluster.world.hosts[host].node
         return self._send_all(

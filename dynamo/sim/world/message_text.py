@@ -13,7 +13,7 @@ CLUSTER = "sim"
 gossip."""
 
 _codec = GossipCodec(CLUSTER)
-_HTTP_PREFIXES = (b"GET ", b"PUT ", b"POST ", b"HEAD ", b"DELETE ", b"HTTP/1.1 ")
+_HTTP_PREFIXES = (b"GET ", b"PUT ", b"POST ", b"PATCH ", b"HEAD ", b"DELETE ", b"HTTP/1.1 ")
 
 
 def describe_datagram(packet: bytes) -> str:

@@ -67,6 +67,7 @@ ROWS: dict[str, frozenset[str]] = {
     "GET /v1/buckets/<bucket>": frozenset(("read", "write", "owner", "admin")),
     "GET /v1/buckets/<bucket>/ring": frozenset(("read", "write", "owner", "admin")),
     "PUT /v1/buckets/<bucket>": frozenset(("owner", "admin")),
+    "PATCH /v1/buckets/<bucket>": frozenset(("owner", "admin")),
     "GET /v1/deleted-buckets": frozenset(("admin",)),
     "POST /v1/deleted-buckets/<bucket>/undelete": frozenset(("admin",)),
     "POST /v1/deleted-buckets/<bucket>/purge": frozenset(("admin",)),

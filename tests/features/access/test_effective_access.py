@@ -314,7 +314,7 @@ def test_the_report_says_what_a_key_may_do_that_does_not_exist_yet():
 
 def test_a_public_access_block_hides_a_bucket_that_anyone_could_list():
     store = Store()
-    store.call(ADMIN, "PUT /v1/buckets/box", {"public": "list"})
+    store.call(ADMIN, "PATCH /v1/buckets/box", {"public": "list"})
     assert store.call("", "GET /v1/buckets/box").status == 200
     block = {"public_access_block": {"restrict_public_buckets": True}}
     store.call(ADMIN, "PUT /v1/buckets/box/settings", block)

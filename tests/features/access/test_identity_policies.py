@@ -68,10 +68,10 @@ def test_a_deny_on_a_prefix_holds_on_indirect_routes(store: Store, install: Any)
     assert not any("secret" in name for name in names)
     deleted = store.call(APP, "POST /box?delete", batch("open", "secret/a"))
     assert (deleted.texts("Deleted/Key"), deleted.texts("Error/Key")) == (["open"], ["secret/a"])
-    assert store.call(APP, "DELETE /v1/buckets/box").status == 403
+    assert store.call(APP, "DELETE /v1/buckets/box?recursive=true").status == 403
     assert store.call(APP, "POST /delete/bucket/", form(name="box"), API_PORT).status == 403
     install(store, allow("*", "*"))
-    assert store.call(APP, "DELETE /v1/buckets/box").status == 204
+    assert store.call(APP, "DELETE /v1/buckets/box?recursive=true").status == 204
 
 
 def test_a_policy_does_not_let_a_key_manage_keys_or_grants(store: Store) -> None:

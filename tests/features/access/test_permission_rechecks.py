@@ -167,7 +167,7 @@ def test_nobody_can_delete_a_bucket_that_another_client_makes_at_the_same_time(s
         name = f"new{number}"
         form = request_of("POST", "/delete/bucket/", b"name=%b" % name.encode(), typed)
         deletes = (
-            (request_of("DELETE", f"/v1/buckets/{name}", headers=headers), API_PORT),
+            (request_of("DELETE", f"/v1/buckets/{name}?recursive=true", headers=headers), API_PORT),
             (request_of("DELETE", f"/{name}", headers=headers), S3_PORT),
             (form, API_PORT),
         )

@@ -179,7 +179,7 @@ class Matrix(StsStore):
         super().__init__()
         self.signer = Signer("app", SECRET, "localhost")
         self.session_headers = {}
-        self.call(ROOT, "DELETE /v1/buckets/box")
+        self.call(ROOT, "DELETE /v1/buckets/box?recursive=true")
         self.call(ROOT, "PUT /box", x_amz_bucket_object_lock_enabled="true")
         self.call(ROOT, "PUT /box/taken")
         headers = {"x_amz_tagging": "a=b", "x_amz_object_lock_legal_hold": "ON", **RETENTION}

@@ -56,7 +56,7 @@ def test_a_bucket_policy_protects_a_folder_from_the_deletion_of_its_bucket(store
     for token in (APP, ROOT):
         assert store.call(token, "DELETE /v1/buckets/box?purge=true").status == 403
         assert store.call(token, "POST /delete/bucket/", form(name="box"), API_PORT).status == 403
-    assert store.call(ADMIN, "DELETE /v1/buckets/box").status == 204
+    assert store.call(ADMIN, "DELETE /v1/buckets/box?recursive=true").status == 204
 
 
 def test_sharing_with_all_keys_admits_no_anonymous_client_and_is_reported(store):

@@ -86,7 +86,7 @@ def test_the_grant_for_a_file_covers_no_other(store, files):
         (f"GET {FILES}", "--read box`"),
         ("GET /v1/buckets/box", "--read box`"),
         ("GET /v1/buckets/box/keys", "--owner box`"),
-        ("DELETE /v1/buckets/box", "--owner box`"),
+        ("DELETE /v1/buckets/box?recursive=true", "--owner box`"),
     ],
 )
 def test_the_advice_for_a_bucket_works(store, line, advice):

@@ -139,7 +139,7 @@ class ConfiguredStore(Matrix):
 
     def configure(self):
         setup = self.setup
-        self.succeed(ADMIN, f"PUT {V1}", {"public": setup.get("public")})
+        self.succeed(ADMIN, f"PATCH {V1}", {"public": setup.get("public")})
         if setup.get("acl") == "off":
             body = xml("OwnershipControls/Rule/ObjectOwnership", "BucketOwnerEnforced")
             self.succeed(ADMIN, "PUT /box?ownershipControls", body)

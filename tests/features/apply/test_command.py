@@ -294,7 +294,7 @@ def test_access_key_cannot_apply(app) -> None:
 def test_run_ends_if_another_client_undoes_its_changes(app) -> None:
     def undo(method: str, target: str, body: bytes) -> None:
         if target == app.fill("/v1/buckets/BUCKET") and method == "GET":
-            app.cluster.rest("PUT", target, {"max_bytes": 1})
+            app.cluster.rest("PATCH", target, {"max_bytes": 1})
 
     app.cluster.before_request = undo
     assert "keeps changing" in app.apply("buckets: {BUCKET: {max: 2}}", status=1).stderr

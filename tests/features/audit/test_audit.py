@@ -134,7 +134,7 @@ def test_changes_are_recorded_and_rejections_up_to_a_limit() -> None:
     store = Audited(1)
     store.cluster.pass_time(1 - store.cluster.wall_ms() % 1000 / 1000)
     store.send_together(*[request_of("GET", "/box/f?secret=x")] * (REFUSALS_MAX + 7))
-    store.app("DELETE", "/v1/buckets/box", port=API_PORT)
+    store.app("DELETE", "/v1/buckets/box?recursive=true", port=API_PORT)
     assert store.told("", "action", "target", "kind", "left_out") == [
         ("POST /v1/keys", store.key["id"], "change", None),
         ("CreateBucket", "box/", "change", None),

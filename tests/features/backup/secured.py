@@ -84,7 +84,7 @@ class Secured(Operator):
             "quorum": "strict",
             "public": "read" if is_public else None,
         }
-        self.admin("PUT", f"/v1/buckets/{bucket}", wanted)
+        self.admin("PATCH", f"/v1/buckets/{bucket}", wanted)
 
     def set_policy(self, path, *statements):
         send = self.admin if path.startswith("/v1") else self.owner

@@ -225,7 +225,7 @@ def test_deleted_files_are_retained_in_full_even_after_a_long_pause(old):
     fill(old.s3, 3)
     old.run("make dir --keep 10d")
     pass_days(old, 100)
-    old.s3.call("DELETE", f"/v1/buckets/{BUCKET}", status=204)
+    old.s3.call("DELETE", f"/v1/buckets/{BUCKET}?recursive=true", status=204)
     assert "Deleted since the last backup" in old.run("make dir").stderr
     pass_days(old, 9)
     old.ahead_s = 365 * DAY_S

@@ -53,7 +53,7 @@ def test_new_files_do_not_hide_a_loss(old, is_recreated):
     old.run("make dir")
     old.s3.ask("DELETE", f"/{BUCKET}/m")
     if is_recreated:
-        old.s3.call("DELETE", f"/v1/buckets/{BUCKET}", status=204)
+        old.s3.call("DELETE", f"/v1/buckets/{BUCKET}?recursive=true", status=204)
         old.s3.make_bucket()
     for key in "abz":
         old.s3.put(key)

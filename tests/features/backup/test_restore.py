@@ -133,7 +133,7 @@ def test_permissions_follow_their_bucket_and_a_revoked_key_stays_revoked():
         store.ids[name], store.tokens[name] = key["id"], f"{key['id']}.{key['secret']}"
     path = f"/v1/buckets/{BUCKET}"
     for readers in (["former"], ["reader", "leaked"]):
-        store.ask("owner", "DELETE", path)
+        store.ask("owner", "DELETE", f"{path}?recursive=true")
         store.do("owner", "PUT", path)
         store.do("owner", "PUT", f"{path}/objects/a", b"saved")
         for name in readers:
@@ -143,7 +143,7 @@ def test_permissions_follow_their_bucket_and_a_revoked_key_stays_revoked():
     def list_readers() -> list[str]:
         return [n for n in store.ids if store.ask(n, "GET", f"{path}/objects/a").status == 200]
 
-    store.do("owner", "DELETE", path)
+    store.do("owner", "DELETE", f"{path}?recursive=true")
     store.do("admin", "DELETE", f"/v1/keys/{store.ids['leaked']}")
     assert f"key {store.ids['leaked']} is not restored" in old.run("restore dir").stderr
     assert list_readers() == ["owner", "reader"]

@@ -168,7 +168,7 @@ class Trial:
         for fact in sorted(self.facts):
             if fact.kind not in ("secret", "acl", *RESTRICTIONS) and self.rng.random() < 0.5:
                 self.toggle(fact)
-        self.site.admin("DELETE", f"/v1/buckets/{self.rng.choice(BUCKETS)}")
+        self.site.admin("DELETE", f"/v1/buckets/{self.rng.choice(BUCKETS)}?recursive=true")
         for _ in range(3):
             self.check(self.facts, self.restore(len(self.snapshots) - 1)[0])
 

@@ -136,7 +136,9 @@ def test_webhooks_and_mirrors_start_after_the_files_are_restored(is_passive):
     old = Operator(Site())
     far, receiver = Site(old.s3, 3), Receiver(old.s3.cluster.network)
     old.s3.make_bucket()
-    old.s3.call("DELETE", f"/v1/buckets/{BUCKET}", status=204)  # The next one has another id.
+    old.s3.call(
+        "DELETE", f"/v1/buckets/{BUCKET}?recursive=true", status=204
+    )  # The next one has another id.
     old.s3.make_bucket()
     old.s3.put("saved")
     VariedStore(old.send, ADMIN).do(

@@ -146,8 +146,8 @@ class Trial:
 
     def use_rest(self, token: str = ADMIN, **options: bool) -> tuple[bool, str]:
         is_property = self.change.rest.keys() <= {"n", "public", "max_bytes"}
-        path = self.path if is_property else f"{self.path}/settings"
-        answer = self.store.rest("PUT", path, self.change.rest | options, token)
+        method, path = ("PATCH", self.path) if is_property else ("PUT", f"{self.path}/settings")
+        answer = self.store.rest(method, path, self.change.rest | options, token)
         assert answer.status < 500
         return answer.status == 200, answer.body.decode()
 

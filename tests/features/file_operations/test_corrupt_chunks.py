@@ -43,7 +43,7 @@ def watch_verifications(store: Store) -> Iterator[list[ChunksVerify]]:
 
 def add_bucket(store, n):
     bucket = store.add_bucket()
-    decode(store.call(f"PUT /v1/buckets/{bucket.name}", {"n": n}))
+    decode(store.call(f"PATCH /v1/buckets/{bucket.name}", {"n": n}))
     return bucket
 
 

@@ -61,7 +61,7 @@ def test_two_moves_without_overwrite_keep_both_files(store, monkeypatch, kind, n
 @pytest.mark.parametrize("quorum", ["sloppy", "strict"])
 def test_a_write_quorum_of_one_does_not_weaken_a_move(store, monkeypatch, quorum):
     bucket = store.add_bucket("sloppy")
-    decode(store.call(f"PUT /v1/buckets/{bucket.name}", {"w": 1, "quorum": quorum}))
+    decode(store.call(f"PATCH /v1/buckets/{bucket.name}", {"w": 1, "quorum": quorum}))
     assert_race_loses_nothing(bucket, monkeypatch, ("n1", "n2"))
 
 
@@ -117,6 +117,6 @@ def test_a_move_takes_a_name_that_was_deleted_while_its_bucket_kept_siblings(sto
     for key in "at":
         bucket.put(key, key.encode())
     bucket.delete("t")
-    decode(store.call(f"PUT /v1/buckets/{bucket.name}", {"conflicts": "latest"}))
+    decode(store.call(f"PATCH /v1/buckets/{bucket.name}", {"conflicts": "latest"}))
     decode(bucket.call("POST move/t", {"bucket": bucket.name, "key": "a", "overwrite": False}))
     assert bucket.get("t").body == b"a"

@@ -101,7 +101,7 @@ def test_each_write_obeys_the_settings_of_its_bucket(
     source = node.add_bucket()
     source.put("a", bytes(size))
     bucket = node.add_bucket("locked", encryption=encryption)
-    decode(node.call(f"PUT /v1/buckets/{bucket.name}", {"max_bytes": size + spare_bytes}, ADMIN))
+    decode(node.call(f"PATCH /v1/buckets/{bucket.name}", {"max_bytes": size + spare_bytes}, ADMIN))
     if has_retention:
         rule = xml("Rule/DefaultRetention", "<Mode>COMPLIANCE</Mode><Days>1</Days>").decode()
         lock = xml(

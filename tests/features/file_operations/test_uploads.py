@@ -203,7 +203,7 @@ def test_a_put_continues_in_parts_only_if_its_client_prefers_that(store):
 
 def test_a_stream_that_the_quota_refuses_leaves_no_upload(store):
     bucket = store.add_bucket()
-    decode(store.call(f"PUT /v1/buckets/{bucket.name}", {"max_bytes": 1000}, ADMIN))
+    decode(store.call(f"PATCH /v1/buckets/{bucket.name}", {"max_bytes": 1000}, ADMIN))
     send_chunk = open_stream(store, bucket, LONG[: REQUEST_BYTES + 1])
     assert b"bucket_full" in send_chunk(b"")
     assert bucket.upload_ids() == set()

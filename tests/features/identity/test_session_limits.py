@@ -87,6 +87,7 @@ def test_a_session_creates_no_access_that_outlasts_it(store):
     for line, body in (
         (f"PUT {V1}/keys/app", {"right": "read"}),
         *((f"PUT /v1/buckets/{name}", {"public": "read"}) for name in ("box", "new")),
+        (f"PATCH {V1}", {"public": "read"}),
         ("PUT /box?policy", document(allow("GetObject", "box/*", Principal="*"))),
         *((f"DELETE /box?{n}", b"") for n in ("policy", "publicAccessBlock", "ownershipControls")),
         *((f"PUT /box?{name}", b"") for name in ("replication", "notification")),
@@ -103,7 +104,7 @@ def test_a_session_creates_no_access_that_outlasts_it(store):
     for case, answer in answers.items():
         assert answer.status == 403, case
         assert re.search(b"needs (a permanent access key|the admin token)", answer.body), case
-    assert store.call(session, f"PUT {V1}", {"max_bytes": 10**9}).status == 200
+    assert store.call(session, f"PATCH {V1}", {"max_bytes": 10**9}).status == 200
 
 
 def test_lifecycle_rules_cannot_delete_what_the_session_may_not(store):

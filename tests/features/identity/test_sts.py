@@ -121,7 +121,7 @@ def test_expiry_ends_links_and_slow_requests_but_not_a_running_upload(store):
     links = ("GET {0.path}?{0.query}".format(urlsplit(link["url"])), f"POST {zip_link}")
     assert [store.call(NOBODY, line).status for line in links] == [200, 200]
     upload = SlowClient(store, "PUT /box/slow", session, S3_PORT)
-    change = SlowClient(store, "PUT /v1/buckets/box", session, API_PORT)
+    change = SlowClient(store, "PATCH /v1/buckets/box", session, API_PORT)
     store.skip_time(900)
     assert store.call(session, READ).error == (400, "ExpiredToken")
     assert sts_error(store.sts(session, "GetCallerIdentity")) == (403, "ExpiredToken")

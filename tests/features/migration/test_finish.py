@@ -115,7 +115,7 @@ def test_abandoning_needs_no_source_and_applies_nothing(plain):
         ("PUT /box/a?legal-hold", xml("LegalHold/Status", "ON")),
         ("POST /box/a?uploads", b""),
         ("DELETE /v1/buckets/box/objects/a", b""),
-        ("DELETE /v1/buckets/box", b""),
+        ("DELETE /v1/buckets/box?recursive=true", b""),
     ],
 )
 def test_a_client_cannot_delete_or_change_a_copy(locked, line, body):
@@ -127,7 +127,10 @@ def test_a_client_cannot_delete_or_change_a_copy(locked, line, body):
 
 def test_a_client_cannot_delete_an_unlocked_bucket_either(plain):
     plain.run()
-    assert problem(plain.site.call("DELETE /v1/buckets/box")) == (409, "bucket_migrating")
+    assert problem(plain.site.call("DELETE /v1/buckets/box?recursive=true")) == (
+        409,
+        "bucket_migrating",
+    )
     assert plain.site.call("DELETE /box").status == 409
     plain.run("--finish")
     assert plain.bucket().put("a", b"1").status == 200
@@ -296,7 +299,7 @@ def test_an_interrupted_finish_can_be_repeated(plain):
 
 def test_an_empty_bucket_is_taken_over_after_a_question_and_keeps_its_own_settings(locked):
     site = locked.site
-    site.call("PUT /v1/buckets/box", {"conflicts": "siblings"})
+    site.call("PATCH /v1/buckets/box", {"conflicts": "siblings"})
     site.call("PUT /v1/buckets/box/settings", {"tags": {"a": "own"}, "encryption": True})
     locked.minio.buckets["box"].documents["tagging"] = TAGS % b"theirs"
     locked.minio.put("box/a", b"1")
@@ -488,7 +491,7 @@ def test_a_cluster_that_is_restored_whole_remembers_the_finish(plain, tmp_path, 
     monkeypatch.setattr(cipher, "SCRYPT_COST", 4)
     plain.minio.put("box/a", b"1")
     plain.run("--finish")
-    plain.site.call("DELETE /v1/buckets/box")
+    plain.site.call("DELETE /v1/buckets/box?recursive=true")
     plain.operator.run(f"make {tmp_path}/backup")
     site = Site(plain.site, 2, **WITH_KEYS)
     print(Operator(site).run(f"restore {tmp_path}/backup --yes").output)

@@ -261,8 +261,8 @@ def test_the_default_locks_the_files_without_a_retention_of_their_own(node, buck
 
 
 def test_only_a_locked_bucket_must_be_empty_to_be_deleted(node, bucket):
-    refusal = node.rest("DELETE", f"/v1/buckets/{bucket}")
+    refusal = node.rest("DELETE", f"/v1/buckets/{bucket}?recursive=true")
     assert (refusal.status, bucket in refusal.body.decode()) == (409, True)
     node.s3("PUT", "/unlocked")
     node.s3("PUT", "/unlocked/a")
-    assert node.rest("DELETE", "/v1/buckets/unlocked").status < 300
+    assert node.rest("DELETE", "/v1/buckets/unlocked?recursive=true").status < 300

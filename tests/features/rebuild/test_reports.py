@@ -43,5 +43,8 @@ def test_a_bucket_with_one_replica_is_named_before_a_node_fails():
     cluster.create_bucket(1, "scratch", n=1)
     cluster.store(["scratch/file"])
     assert "Files in scratch have" in cluster.read_problems(1)["rebuild_impossible"]["says"]
-    assert cluster.send(1, request_bytes(b"DELETE", b"/v1/buckets/scratch", [])).status < 300
+    assert (
+        cluster.send(1, request_bytes(b"DELETE", b"/v1/buckets/scratch?recursive=true", [])).status
+        < 300
+    )
     assert "scratch (deleted)" in cluster.read_problems(1)["rebuild_impossible"]["says"]

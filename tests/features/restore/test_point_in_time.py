@@ -92,7 +92,7 @@ def test_a_file_whose_version_has_expired_is_not_mistaken_for_a_new_one(is_noted
 
 def test_version_removed_by_a_client_is_reported_as_not_kept():
     box = Box()
-    assert box.ask("PUT", "", {"conflicts": "latest", "quorum": "strict"}).status == 200
+    assert box.ask("PATCH", "", {"conflicts": "latest", "quorum": "strict"}).status == 200
     box.write(first=b"1", middle=b"1", later=b"1", marker=b"1")
     box.write(middle=b"2", marker=None)
     then = box.now()
@@ -226,7 +226,7 @@ def test_corrupt_version_does_not_replace_an_intact_one():
 @pytest.mark.long
 def test_a_restored_file_takes_the_space_that_it_had(size):
     box, body = Box(3), Random(1).randbytes(size)
-    assert box.ask("PUT", "", {"conflicts": "latest", "max_bytes": size * 5 // 3}).status == 200
+    assert box.ask("PATCH", "", {"conflicts": "latest", "max_bytes": size * 5 // 3}).status == 200
     box.write(f=body)
     then = box.now()
     for _ in range(2):

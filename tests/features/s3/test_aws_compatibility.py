@@ -501,7 +501,7 @@ def test_only_signed_requests_can_override_response_headers(signed: Signed) -> N
     public = json.dumps({"public": "read", "conflicts": "latest", "quorum": "strict"}).encode()
     bearer = f"Bearer {signed.signer.key_id}.{signed.signer.secret}"
     headers = {"Authorization": bearer, "Content-Type": "application/json"}
-    changed = signed.s3.ask("PUT", f"/v1/buckets/{BUCKET}", public, headers, port=API_PORT)
+    changed = signed.s3.ask("PATCH", f"/v1/buckets/{BUCKET}", public, headers, port=API_PORT)
     assert changed.status == 200
     assert signed.send("GET", f"/{BUCKET}/shown", b"", {}).status == 200
     assert signed.send("GET", path, b"", {}).error == (400, "InvalidRequest")
@@ -652,9 +652,9 @@ def test_versions_and_siblings_exclude_each_other(s3: S3Cluster) -> None:
     s3.make_bucket("with-versions")
     s3.ask("PUT", "/with-versions?versioning", versioned)
     path = "/v1/buckets/with-versions"
-    changed = s3.ask("PUT", path, b'{"max_bytes": 1000}', port=API_PORT)
+    changed = s3.ask("PATCH", path, b'{"max_bytes": 1000}', port=API_PORT)
     assert json.loads(changed.body)["conflicts"] == "latest"
-    assert s3.ask("PUT", path, b'{"conflicts": "siblings"}', port=API_PORT).status == 400
+    assert s3.ask("PATCH", path, b'{"conflicts": "siblings"}', port=API_PORT).status == 400
 
 
 def test_file_without_an_intact_replica_is_not_an_internal_error() -> None:

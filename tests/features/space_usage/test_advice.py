@@ -72,7 +72,7 @@ def test_the_advice_follows_the_content(monkeypatch: pytest.MonkeyPatch) -> None
     upload.put(1, store.content(500_000))
     store.make_bucket("gone")
     store.put("f", store.content(200_000), "gone")
-    assert store.ask("DELETE", "/v1/buckets/gone", port=API_PORT).status < 300
+    assert store.ask("DELETE", "/v1/buckets/gone?recursive=true", port=API_PORT).status < 300
     commands = [
         "dynamo uploads rm docs",
         "dynamo rm -r --old-versions docs",

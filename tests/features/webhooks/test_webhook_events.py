@@ -56,14 +56,14 @@ def shrink(store: Hooked, *names: str) -> None:
         store.cluster.nodes[name].kill()
 
 
-def change(store: Hooked, path: str, settings: dict) -> None:
+def change(store: Hooked, path: str, settings: dict, method: str = "PUT") -> None:
     body, headers = json.dumps(settings).encode(), {"Content-Type": "application/json"}
-    assert store.ask("PUT", f"/v1/buckets/{path}", body, headers, port=API_PORT).status < 300
+    assert store.ask(method, f"/v1/buckets/{path}", body, headers, port=API_PORT).status < 300
 
 
 def more_copies(store: Hooked) -> None:
     for n in (1, 3):
-        change(store, BUCKET, {"n": n, "r": 1, "w": 1})
+        change(store, BUCKET, {"n": n, "r": 1, "w": 1}, "PATCH")
         store.cluster.pass_time(200)
 
 

@@ -250,6 +250,11 @@ def test_a_private_file_stays_closed_if_its_bucket_is_deleted_during_the_read(
     got = s3.begin_sending(request_of("GET", path, b"", {"Host": host}))
     s3.cluster.pass_time(0.1)
     admin = {"Authorization": f"Bearer {ADMIN}"}
-    assert s3.ask("DELETE", "/v1/buckets/ends", headers=admin, at="n2", port=API_PORT).status == 204
+    assert (
+        s3.ask(
+            "DELETE", "/v1/buckets/ends?recursive=true", headers=admin, at="n2", port=API_PORT
+        ).status
+        == 204
+    )
     s3.cluster.until(lambda: bool(got), "the visitor has an answer")
     assert got[0].status == 404

@@ -30,6 +30,7 @@ WITHOUT_ROW = {
     *("POST /read/file/", "POST /delete/file/", "POST /box?delete", "POST /v1/buckets/box/zip"),
     *("POST /create/bucket/", "POST /delete/bucket/", "PUT /box", "PUT /v1/buckets/box"),
     *("PUT /v1/buckets/box/settings", "PUT /v1/buckets/box/keys/id", "POST /v1/links"),
+    "PATCH /v1/buckets/box",
     *("POST /v1/sign-in/id/start", "POST /v1/sign-in/id/finish", "POST /status/"),
 }
 

@@ -205,7 +205,8 @@ def test_zip_stops_after_key_revocation_or_bucket_deletion(users: Users, lost: s
     folder = Folder(users, {"a": LARGE[:60_000], "b": LARGE[:60_000], "c": b"the last file"})
     allow_alt(folder)
     client = folder.begin("alt")
-    path = f"/v1/keys/{users.keys['alt']['id']}" if lost == "key" else f"/v1/buckets{folder.bucket}"
+    bucket = f"/v1/buckets{folder.bucket}?recursive=true"
+    path = f"/v1/keys/{users.keys['alt']['id']}" if lost == "key" else bucket
     admin = {"Authorization": f"Bearer {ADMIN}"}
     assert users.s3.ask("DELETE", path, headers=admin, port=API_PORT).status < 300
     folder.finish(client)

@@ -174,7 +174,7 @@ def test_owners_that_a_higher_n_has_added_during_an_absence_are_no_witnesses(evi
     fleet.restore(3, None)
     fleet.start(3)
     assert fleet.served(paths) != paths
-    call(fleet, 1, "PUT", "/v1/buckets/b", {"n": 3})
+    call(fleet, 1, "PATCH", "/v1/buckets/b", {"n": 3})
     fleet.purge(fleet.write("scratch", count=1))
     fleet.restore(3, volume)
     fleet.start(3)
@@ -336,7 +336,7 @@ def test_a_missed_nodes_undelete_overrides_only_an_unconfirmed_deletion(is_confi
     paths = fleet.write("f")
     snapshots = fleet.copy_disks(1, 2)
     with capturedLogs() as events:
-        call(fleet, 1, "DELETE", "/v1/buckets/b")
+        call(fleet, 1, "DELETE", "/v1/buckets/b?recursive=true")
         call(fleet, 1, "POST", "/v1/deleted-buckets/b/undelete")
         fleet.world.run_for(1)
         fleet.kill(*ALL)
@@ -344,13 +344,13 @@ def test_a_missed_nodes_undelete_overrides_only_an_unconfirmed_deletion(is_confi
             fleet.restore(machine, snapshot)
             fleet.start(machine)
         fleet.wait_until(lambda: fleet.get(1, paths[0]).status == 200, "No file was restored")
-        call(fleet, 1, "DELETE", "/v1/buckets/b")
+        call(fleet, 1, "DELETE", "/v1/buckets/b?recursive=true")
         fleet.start(3)
         assert fleet.served(paths) == ([] if is_confirmed else paths)
     warning_count = sum("bucket 'b' exists again" in formatEvent(event) for event in events)
     assert warning_count == (0 if is_confirmed else 2)
     if not is_confirmed:
-        call(fleet, 1, "DELETE", "/v1/buckets/b")
+        call(fleet, 1, "DELETE", "/v1/buckets/b?recursive=true")
         assert fleet.served(paths) == []
     call(fleet, 3, "POST", "/v1/deleted-buckets/b/undelete")
     assert fleet.served(paths) == paths

@@ -151,7 +151,7 @@ def test_nodes_that_no_longer_look_restored_keep_the_files():
 
 
 def test_a_bucket_that_was_deleted_before_the_snapshots_survives_its_purge():
-    fleet = fill_bucket(["DELETE /v1/buckets/b"])
+    fleet = fill_bucket(["DELETE /v1/buckets/b?recursive=true"])
     undo(fleet, "POST /v1/deleted-buckets/b/purge")
     start(fleet, 1, 2)
     start(fleet, 3)
@@ -163,7 +163,7 @@ def test_a_grace_period_that_has_ended_on_the_late_node_erases_nothing():
     snapshots = {machine: fleet.snapshot(machine) for machine in (1, 2)}
     start(fleet, 1, 2)
     fleet.world.node("n1").kernel.coordinator.buckets.grace_s = 8
-    call(fleet, "DELETE /v1/buckets/b")
+    call(fleet, "DELETE /v1/buckets/b?recursive=true")
     fleet.kill(*ALL)
     for machine, snapshot in snapshots.items():
         fleet.restore(machine, snapshot)
@@ -187,7 +187,7 @@ def test_erasure_coded_files_can_be_put_back():
 
 def test_a_purge_after_a_restore_frees_a_bucket_that_could_be_undeleted():
     fleet = fill_bucket()
-    undo(fleet, "DELETE /v1/buckets/b")
+    undo(fleet, "DELETE /v1/buckets/b?recursive=true")
     start(fleet, 1, 2)
     start(fleet, 3)
     call(fleet, "POST /v1/deleted-buckets/b/purge")
@@ -196,7 +196,7 @@ def test_a_purge_after_a_restore_frees_a_bucket_that_could_be_undeleted():
 
 @pytest.mark.parametrize("absence", ["down", "starts alone", "cut off", "restarts"])
 def test_a_node_that_has_only_missed_the_purge_frees_the_files(absence):
-    fleet = fill_bucket(*[["DELETE /v1/buckets/b"]] * (absence == "restarts"))
+    fleet = fill_bucket(*[["DELETE /v1/buckets/b?recursive=true"]] * (absence == "restarts"))
     fleet.kill(3)
     if absence in ("cut off", "restarts"):
         start(fleet, 3)

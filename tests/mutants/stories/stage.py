@@ -110,7 +110,9 @@ class Stage(Cluster):
         return [entry["key"] for entry in page["objects"]]
 
     def change_bucket(self, at: str, name: str = BUCKET, **properties) -> int:
-        return self._call(at, b"PUT", f"/v1/buckets/{name}", properties)
+        """Create a bucket, or change it if it has other properties."""
+        status = self._call(at, b"PUT", path := f"/v1/buckets/{name}", properties)
+        return self._call(at, b"PATCH", path, properties) if status == 409 else status
 
     def delete_bucket(self, at: str, *headers) -> int:
         request = requests.post_fields(b"/delete/bucket/", name=BUCKET)

@@ -87,9 +87,10 @@ class _BucketPlanner:
         declared = self.bucket.settings
         if is_new:
             changes, body = self._compare(*_PROPERTIES)
-            yield self._make_step(
+            step = self._make_step(
                 Phase.BUCKETS, "", [Change("create"), *changes], {**S3_PROPERTIES, **body}
             )
+            yield attrs.evolve(step, method="PUT")
         else:
             yield from self.change(Phase.BUCKETS, "", *_PROPERTIES)
         if declared.get("versioning") == "paused" and self.current["versioning"] == "off":
@@ -161,7 +162,7 @@ class _BucketPlanner:
     def _make_step(self, phase: Phase, route: str, changes: list[Change], body: Json) -> Step:
         path = f"{make_path('buckets', self.bucket.name)}/{route}".removesuffix("/")
         probe = {"bucket": self.bucket.name, route or "properties": body}
-        return Step(phase, self.bucket, changes, "PUT", path, body, probe)
+        return Step(phase, self.bucket, changes, "PUT" if route else "PATCH", path, body, probe)
 
 
 def _encode_value(name: str, value: Any) -> Any:

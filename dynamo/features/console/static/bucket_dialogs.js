@@ -2,7 +2,7 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf, post, send} from "./api.js";
 import {properties, propertyFields} from "./bucket_properties.js";
-import {putAndWarn} from "./change_warnings.js";
+import {sendAndWarn} from "./change_warnings.js";
 import {clientExamples} from "./client_examples.js";
 import {undoHint} from "./deleted_buckets.js";
 import {openDialog} from "./dialog.js";
@@ -35,12 +35,12 @@ export function makeBucket(changed) {
       if (fields.s3 && !S3_NAME.test(fields.name)) {
         throw new Error("S3 does not accept this name. Use 3 to 63 lowercase letters, digits, dots and hyphens, such as my-uploads.");
       }
-      // A PUT for a bucket that exists would change its properties.
+      // A PUT for a bucket that exists with these properties would succeed.
       const known = (await get("v1/buckets")).buckets.some(({name}) => name === fields.name);
       if (known) throw new Error(`There is a bucket “${readable(fields.name)}” already.`);
       const path = pathOf(fields.name);
       const implied = fields.s3 ? S3_PROPERTIES : fields.versions ? {conflicts: "latest"} : {};
-      await putAndWarn(path, properties({}, {...fields, ...implied}));
+      await sendAndWarn("PUT", path, properties({}, {...fields, ...implied}));
       if (fields.versions) await post(`${path}/settings`, {versioning: "on", old_versions: {days: KEPT_DAYS}}, "PUT");
       // The admin token created the bucket, so the user's key has no permission on it yet.
       if (session.hasToken && session.key) await letKeyOwn(fields.name);
@@ -73,7 +73,7 @@ export async function deleteBucket({name, objects, versions}, changed) {
           <input name="typed" autofocus autocomplete="off"></label>`),
     act: async () => {
       if (isEmpty && (await hasFiles())) throw new Error("The bucket is no longer empty.");
-      await send("DELETE", pathOf(name));
+      await send("DELETE", `${pathOf(name)}?recursive=true`);
       closeFolder();
       location.hash = "#/files/";
       await changed();

@@ -2,7 +2,7 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf, send} from "./api.js";
 import {accessReport, readAccess} from "./bucket_access.js";
-import {putAndWarn} from "./change_warnings.js";
+import {sendAndWarn} from "./change_warnings.js";
 import {openDialog} from "./dialog.js";
 import {readable} from "./file_names.js";
 import {accountLabel, accountsOf, offerToTakeGrant} from "./service_accounts.js";
@@ -49,7 +49,7 @@ export function showPermissions(bucket, closed) {
       <label>It may <select name="right"><option value="read">read</option><option value="write">write</option><option value="owner">own the bucket</option></select></label>
       <label>Only files that begin with <input name="prefix" autocomplete="off" placeholder="all files"></label>`,
     act: ({key, right, prefix}) => attempt(() =>
-      putAndWarn(`${path}/${encodeURIComponent(key.trim())}`, {right, prefix: prefix || null})),
+      sendAndWarn("PUT", `${path}/${encodeURIComponent(key.trim())}`, {right, prefix: prefix || null})),
   });
   attempt(async () => {
     // Only the admin sees the names of all keys.

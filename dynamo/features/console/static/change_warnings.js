@@ -36,27 +36,27 @@ export function showWarningHeader({headers}) {
   if (text) showWarnings([{message: decodeURIComponent(text)}]);
 }
 
-/** Send a PUT, and show those of its warnings that are not among the `confirmed` ones. */
-export async function putAndWarn(path, change, confirmed = []) {
-  const {warnings = []} = await post(path, change, "PUT");
+/** Send a change, and show those of its warnings that are not among the `confirmed` ones. */
+export async function sendAndWarn(method, path, change, confirmed = []) {
+  const {warnings = []} = await post(path, change, method);
   const unseen = warnings.filter(({message}) => !confirmed.some(warning => warning.message === message));
   if (unseen.length) showWarnings(unseen);
 }
 
-async function confirmAndPut(path, buildChange) {
-  const {warnings = []} = await post(path, {...await buildChange(), dry_run: true}, "PUT");
+async function confirmAndSend(method, path, buildChange) {
+  const {warnings = []} = await post(path, {...await buildChange(), dry_run: true}, method);
   if (warnings.length) await confirmWarnings(warnings);
-  await putAndWarn(path, await buildChange(), warnings);
+  await sendAndWarn(method, path, await buildChange(), warnings);
 }
 
 /** Get the settings that `only` names. */
 export const getSettings = (name, only) => get(`${pathOf(name)}/settings?only=${only}`);
 
-export const putSettings = (bucket, settings) => confirmAndPut(`${pathOf(bucket.name)}/settings`, () => settings);
-export const putProperties = (bucket, properties) => confirmAndPut(pathOf(bucket.name), () => properties);
+export const putSettings = (bucket, settings) => confirmAndSend("PUT", `${pathOf(bucket.name)}/settings`, () => settings);
+export const changeProperties = (bucket, properties) => confirmAndSend("PATCH", pathOf(bucket.name), () => properties);
 
 /** Edit a list of rules. It is read again after the confirmation, to preserve concurrent changes. */
 export function editRules(bucket, name, edit) {
   const path = `${pathOf(bucket.name)}/settings`;
-  return confirmAndPut(path, async () => ({[name]: edit((await getSettings(bucket.name, name))[name])}));
+  return confirmAndSend("PUT", path, async () => ({[name]: edit((await getSettings(bucket.name, name))[name])}));
 }

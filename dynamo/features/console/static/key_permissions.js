@@ -1,7 +1,7 @@
 // A key's permissions on each bucket, as a table of checkboxes.
 import {html, nothing} from "./vendor/lit-html.js";
 import {pathOf, send} from "./api.js";
-import {putAndWarn} from "./change_warnings.js";
+import {sendAndWarn} from "./change_warnings.js";
 import {redraw} from "./drawing.js";
 import {readable} from "./file_names.js";
 import {count} from "./format.js";
@@ -74,7 +74,7 @@ async function change(key, {bucket, right, prefix}, isGiven, changed) {
   const pathOfGrants = id => (bucket === null ? `v1/keys/${encodeURIComponent(id)}/rights` : `${pathOf(bucket)}/keys/${encodeURIComponent(id)}`);
   const take = id => send("DELETE", `${pathOfGrants(id)}?${new URLSearchParams({right, prefix: prefix ?? ""})}`);
   try {
-    if (isGiven) await putAndWarn(pathOfGrants(key.id), {right, prefix: prefix || null});
+    if (isGiven) await sendAndWarn("PUT", pathOfGrants(key.id), {right, prefix: prefix || null});
     else await take(key.id).then(() => offerToTakeGrant(key.accounts, take, changed));
   } catch (error) {
     state.error = error.message;

@@ -3,7 +3,7 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf, post} from "./api.js";
 import {properties, propertyFields} from "./bucket_properties.js";
-import {editRules, putProperties, putSettings} from "./change_warnings.js";
+import {changeProperties, editRules, putSettings} from "./change_warnings.js";
 import {now} from "./cluster_state.js";
 import {choice, openDialog} from "./dialog.js";
 import {readable} from "./file_names.js";
@@ -59,7 +59,7 @@ export function versioning(bucket, changed) {
       state === "off" ? "Later you can pause versioning, but not undo it." : "",
     ].join(" "),
     save: async fields => {
-      if (fields.state === "on" && conflicts !== "latest") await putProperties(bucket, {conflicts: "latest"});
+      if (fields.state === "on" && conflicts !== "latest") await changeProperties(bucket, {conflicts: "latest"});
       const rule = fields.days ? {days: wholeOf(fields.days), kept: wholeOf(fields.kept)} : null;
       // Each of the two has its own permission, so only what changes is sent.
       const isNewRule = canReadRule && (rule?.days !== old?.days || (rule?.kept ?? null) !== (old?.kept ?? null));
@@ -168,7 +168,7 @@ export function quota(bucket, changed) {
     form: () => html`<label>Maximum total size, in GB or with a unit such as MB
       <input name="most" autocomplete="off" placeholder="no limit" autofocus value=${first.most}></label>`,
     effect,
-    save: ({most}) => putProperties(bucket, {max_bytes: sizeText(most)}),
+    save: ({most}) => changeProperties(bucket, {max_bytes: sizeText(most)}),
   });
 }
 
@@ -182,7 +182,7 @@ export function openness(bucket, changed) {
       ${hasRules ? html`<p class="warn">The bucket's policy and ACL still apply, and may allow more or less.</p>` : nothing}`,
     effect: ({open}) => (open ? `All of them become public immediately${bucket.versioning === "off" ? "" : ", also their old versions"}. This does not allow writing.`
       : `Their plain addresses need a key${hasRules ? ", unless the policy or an ACL admits clients without one" : ""}. Presigned URLs work until they expire.`),
-    save: ({open}) => putProperties(bucket, {public: open || null}),
+    save: ({open}) => changeProperties(bucket, {public: open || null}),
   });
 }
 
@@ -286,6 +286,6 @@ export function copies(bucket, changed) {
     form: () => propertyFields(bucket),
     effect: ({conflicts = bucket.conflicts}) => `If you change the replication factor, replicas are added or removed in the background.${
       conflicts === "latest" && bucket.conflicts !== "latest" ? " If a file has siblings, only the newest is kept." : ""}`,
-    save: fields => putProperties(bucket, properties(bucket, fields)),
+    save: fields => changeProperties(bucket, properties(bucket, fields)),
   });
 }

@@ -191,22 +191,31 @@ class BucketCoordinator:
             # Another request was faster. Wait until it has made the bucket, or has failed.
             await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]
 
+    async def change_properties(
+        self,
+        name: str,
+        edit: Callable[[BucketProperties], BucketProperties],
+        *,
+        attempt: Attempt | None = None,
+        client_left: Callable[[], bool] = never_disconnects,
+    ) -> Bucket:
+        """Update like `create_or_update`, but raise `NoSuchBucket` instead of creating."""
+        deadline = self.make_deadline()
+        bucket = await self.read_for_change(name, deadline, client_left)
+        if (applied_stamp := earlier_stamp(bucket, attempt)) is not None:
+            if not bucket.exists:
+                reject_replaced_retry(attempt)
+            return (await self._replay_response(bucket, applied_stamp, deadline)).bucket
+        if not bucket.exists:
+            raise NoSuchBucket(name)
+        return await self._change_properties(bucket, edit, attempt, deadline, client_left)
+
     async def change_system_entry(self, name: str, edit: Callable[[bytes], bytes]) -> None:
         """Update a system entry's payload with `edit`, which may raise.
 
         Raises `NoSuchBucket` if the entry does not exist, and `QuorumNotMet`.
         """
-        deadline = self.make_deadline()
-        bucket = await self.read_for_change(name, deadline, never_disconnects)
-        if not bucket.exists:
-            raise NoSuchBucket(name)
-        await self._change_properties(
-            bucket,
-            lambda properties: BucketProperties(entry=edit(properties.entry)),
-            None,
-            deadline,
-            never_disconnects,
-        )
+        await self.change_properties(name, lambda old: BucketProperties(entry=edit(old.entry)))
 
     async def change_documents(
         self,

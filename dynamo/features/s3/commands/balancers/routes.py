@@ -11,7 +11,7 @@ REPEATABLE_ROUTES = (
     "^POST /(create|read|update|delete|status)(/|$)",
     "^POST /v1/(links|buckets/[^/]+/zip)/?$",
     "^POST /v1/buckets/[^/]+/uploads/",
-    "^(PUT|DELETE) /v1/buckets/[^/]+(/?$|/(objects|tags|settings|code|keys)(/|$))",
+    "^(PUT|PATCH|DELETE) /v1/buckets/[^/]+(/?$|/(objects|tags|settings|code|keys)(/|$))",
     "^(PUT|DELETE) /v1/buckets/[^/]+/(uploads|parts|versions|retention|legal-hold)/",
 )
 """Requests that only read, or whose repetition the nodes recognize."""
