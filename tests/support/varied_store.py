@@ -148,7 +148,7 @@ class VariedStore:
         self.do("main", "PUT", "/site?policy", {"Version": "2012-10-17", **policy})
         self.configure("/site", "cors", "https://example.com")
         self.configure("/site", "website", "index.html")
-        in_all = {"right": "read", "prefix": "priv"}
+        in_all = {"right": "read", "prefix": "priv", "raw_prefix": True}
         self.do("admin", "PUT", f"/v1/keys/{self.ids['third']}/rights", in_all)
 
     def _fill_carts(self) -> None:

@@ -29,6 +29,7 @@ from dynamo.errors import (
 )
 from dynamo.features.access.key_audit import KeyChangeRecorder
 from dynamo.features.access.rules.access_table import AccessTable
+from dynamo.features.access.rules.bucket_rules import rules_of
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,
     NAME_BYTES_MAX,
@@ -40,6 +41,7 @@ from dynamo.features.access.rules.entries import (
     encode_key,
     key_entry_name,
 )
+from dynamo.features.access.rules.grant_review import explain_raw_prefix
 from dynamo.features.access.rules.identity_policy import validate_policy
 from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.http.request import Request
@@ -82,8 +84,22 @@ class KeyRevoked(CallersFault):
     code = "key_revoked"
     http_status = 409
 
-    def __init__(self, key_id: str) -> None:
-        super().__init__(f"The access key {key_id!r} was revoked. Choose another ID.")
+    def __init__(self, key_id: str, state: str = "was revoked") -> None:
+        super().__init__(
+            f"The access key {key_id!r} {state}. A new key with its ID would own its buckets, "
+            "and get what policies and ACLs allow it. Choose another ID. To give the same user the "
+            "ID back, add --reuse-id (`reuse_id` in the API). To replace the secret of a key, use "
+            "`dynamo key rotate` instead of revoking it."
+        )
+
+
+class RawPrefix(CallersFault):
+    code = "raw_prefix"
+    http_status = 400
+
+    def __init__(self, bucket: str, prefix: str) -> None:
+        opt_in = "ask for a raw prefix (--raw-prefix, or `raw_prefix` in the API)"
+        super().__init__(explain_raw_prefix(bucket, prefix, opt_in))
 
 
 class FormerToken(CallersFault):
@@ -158,13 +174,13 @@ class AccessKeyManager:
         secret: str | None = None,
         author: KeyAuthor | None = None,
         policy: KeyPolicy | None = None,
-        reuses_id: bool = True,
+        reuses_id: bool = False,
         is_dry_run: bool = False,
     ) -> NewKey:
         """Create an access key, generating the ID and secret unless they are given.
 
         Idempotent for the same ID and secret. Raises `KeyExists`, `BadRequest`, `PolicyError` and
-        `QuorumNotMet`. Unless `reuses_id`, raises `KeyRevoked` for the ID of a revoked key.
+        `QuorumNotMet`. Unless `reuses_id`, raises `KeyRevoked` for the ID of a former key.
         """
         if key_id is not None:
             check_key_id(key_id)
@@ -173,8 +189,8 @@ class AccessKeyManager:
         with marking_rejections():
             entry = await self.buckets.read_latest(key_entry_name(new_key.id))
         is_revoked = bool(entry.generation) and not entry.exists
-        if is_revoked and not reuses_id:
-            raise KeyRevoked(new_key.id)
+        if key_id is not None and not (entry.exists or reuses_id):
+            self._require_unused_id(key_id, is_revoked=is_revoked)
         if is_dry_run or (entry.exists and not reuses_id):
             if entry.exists:
                 self._require_same_key(new_key, decode_key(entry.properties.entry))
@@ -190,6 +206,16 @@ class AccessKeyManager:
             entry = await self.buckets.find(key_entry_name(new_key.id))
             self._require_same_key(new_key, decode_key(entry.properties.entry))
         return new_key
+
+    def _require_unused_id(self, key_id: str, *, is_revoked: bool) -> None:
+        """Raise `KeyRevoked`, also if a bucket was restored without this key, and names it."""
+        if is_revoked:
+            raise KeyRevoked(key_id)
+        for bucket in self.buckets.table.live.values():
+            rules = rules_of(bucket)
+            principals = rules.policy.key_ids if rules.policy else ()
+            if key_id in (self.table.owner_of(bucket), *rules.acl.grantees, *principals):
+                raise KeyRevoked(key_id, f"is gone, but the bucket {bucket.name!r} still names it")
 
     def _require_same_key(self, new_key: NewKey, key: StoredKey) -> None:
         """Raise unless an existing key is usable with the secret of `new_key`."""
@@ -359,6 +385,14 @@ class AccessKeyManager:
         await self.buckets.create_or_update(
             right.entry_name, content, change=True, attempt=attempt, client_left=client_left
         )
+
+    async def has_grant(self, right: Right) -> bool:
+        """Ask a majority whether a grant exists. Raises `NoSuchKey` and `QuorumNotMet`."""
+        if right.key_id not in self.table.keys:
+            raise NoSuchKey(right.key_id)
+        self.check_grant(right, 0)
+        with marking_rejections():
+            return (await self.buckets.read_latest(right.entry_name)).exists
 
     def check_grant(self, right: Right, other_count: int) -> None:
         """Raise if a key with `other_count` grants in the bucket cannot get this one."""

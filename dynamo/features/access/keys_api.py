@@ -19,6 +19,7 @@ from dynamo.features.access.keys import (
     KeyRevoked,
     NewKey,
     NoSuchKey,
+    RawPrefix,
 )
 from dynamo.features.access.permissions import access_of
 from dynamo.features.access.policy_problems import PolicyProblemSource
@@ -34,7 +35,7 @@ from dynamo.features.access.rules.entries import (
     ServiceAccount,
     key_entry_name,
 )
-from dynamo.features.access.rules.grant_review import list_grant_warnings
+from dynamo.features.access.rules.grant_review import is_raw_prefix, list_grant_warnings
 from dynamo.features.access.rules.identity_policy import list_policy_warnings
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.token_delivery import deliver_token
@@ -102,8 +103,9 @@ class _NewKeyJson(msgspec.Struct, forbid_unknown_fields=True):
     policy: str | None = None
     """The identity policy as JSON text. It applies from the moment the key exists."""
 
-    reuse_id: bool = True
-    """False to refuse the ID of a revoked key."""
+    reuse_id: bool = False
+    """True to accept the ID of a revoked key. The new key then owns that key's buckets, and the
+    policies and ACLs that name the ID apply to it."""
 
     dry_run: bool = False
     """True to make all checks, but no key."""
@@ -132,7 +134,10 @@ class _NewTokenJson(msgspec.Struct, forbid_unknown_fields=True):
 class _NewRightJson(msgspec.Struct, forbid_unknown_fields=True):
     right: RightName
     prefix: str | None = None
-    """Restricts the grant to files with this prefix."""
+    """Restricts the grant to the files in this folder. It ends with a slash."""
+
+    raw_prefix: bool = False
+    """True to accept a new prefix without a final slash: `a1` then also covers `a17/`."""
 
 
 class _RightOfKeyJson(msgspec.Struct):
@@ -430,7 +435,7 @@ class KeysApi:
         headers=IDEMPOTENCY_HEADER,
         body=_NewRightJson,
         responses={200: _GivenRightJson},
-        errors=(NoSuchKey, ResultReplaced, SettingsFull),
+        errors=(NoSuchKey, RawPrefix, ResultReplaced, SettingsFull),
     )
     async def give_right(self, request: Request, bucket: str, key_id: str) -> HttpResponse:
         """Grant an access key a permission in a bucket."""
@@ -446,7 +451,7 @@ class KeysApi:
         headers=IDEMPOTENCY_HEADER,
         body=_NewRightJson,
         responses={200: _GivenRightJson},
-        errors=(NoSuchKey, ResultReplaced),
+        errors=(NoSuchKey, RawPrefix, ResultReplaced),
     )
     async def give_right_in_all(self, request: Request, key_id: str) -> HttpResponse:
         """Grant an access key a permission in all current and future buckets."""
@@ -468,8 +473,11 @@ class KeysApi:
         grantee_id = decode_path(key_id.encode())
         target = f"{params.right} in {bucket}/{prefix} for {grantee_id}"
         request.audit_note = AuditNote(target=target, is_change=True)
+        grant = Right(bucket_id, grantee_id, params.right, prefix)
+        if is_raw_prefix(prefix) and not (params.raw_prefix or await self._keys.has_grant(grant)):
+            raise RawPrefix(bucket, prefix)
         await self._keys.for_request(request).allow(
-            Right(bucket_id, grantee_id, params.right, prefix),
+            grant,
             attempt=read_idempotent_attempt(request),
             client_left=request.check_client_left,
         )

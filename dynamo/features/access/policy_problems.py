@@ -1,4 +1,4 @@
-"""Reports stored policies that an operator should review, for `dynamo doctor`."""
+"""Reports stored policies and grants that an operator should review, for `dynamo doctor`."""
 
 from __future__ import annotations
 
@@ -13,13 +13,15 @@ from dynamo.features.access.keys import AccessKeyManager
 from dynamo.features.access.rules.bucket_policy import parse_identity_policy, parse_policy
 from dynamo.features.access.rules.bucket_rules import POLICY
 from dynamo.features.access.rules.claim_review import ClaimQualifierLookup, PolicyClaimReviewer
-from dynamo.features.access.rules.entries import KeyPolicy
+from dynamo.features.access.rules.entries import ALL_BUCKETS, KeyPolicy
+from dynamo.features.access.rules.grant_review import is_raw_prefix
 from dynamo.features.access.rules.identity_policy import validate_policy
 from dynamo.features.access.rules.old_formats import CORRECTED_SUMMARY, list_changed_semantics
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.policy_review import list_warnings
 from dynamo.features.access.rules.statements import Policy
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.text.phrases import format_count
 
 PROBLEMS_MAX = 100
 FINDINGS_MAX = 5
@@ -42,6 +44,9 @@ class QualifierIndexSource(Protocol):
     def index_qualifiers(self) -> ClaimQualifierLookup:
         """Return the same index until an issuer, a trust rule or an access key changes."""
 
+    def review_rules(self) -> Iterator[Problem]:
+        """Report the stored trust rules that would be refused as new ones."""
+
 
 @attrs.define(eq=False, repr=False)
 class PolicyProblemSource:
@@ -59,7 +64,10 @@ class PolicyProblemSource:
             policy: cache[policy] if policy in cache else list(_review_policy(*policy, claims))
             for policy in list_stored_policies(self.keys)
         }
-        return islice(chain.from_iterable(self._problem_cache.values()), PROBLEMS_MAX)
+        problems = chain(_review_grants(self.keys), *self._problem_cache.values())
+        if self.issuers is not None:
+            problems = chain(self.issuers.review_rules(), problems)
+        return islice(problems, PROBLEMS_MAX)
 
     def review_claims(self, key_id: str, policy: KeyPolicy) -> list[str]:
         """Return the warnings about a key's policy that depend on issuers and other keys."""
@@ -94,6 +102,36 @@ def list_stored_policies(keys: AccessKeyManager) -> Iterator[_StoredPolicy]:
     for key_id, key in keys.table.keys.items():
         if key.policy is not None and not key.policy.minio_user:
             yield from (("key", key_id, text) for _, text in key.policy.documents)
+
+
+def _review_grants(keys: AccessKeyManager) -> Iterator[Problem]:
+    buckets = keys.buckets.table.live
+    grants = [
+        grant
+        for grant in keys.table.rights()
+        if is_raw_prefix(grant.prefix) and grant.key_id in keys.table.keys
+        if grant.bucket_id == ALL_BUCKETS or grant.bucket_id in buckets
+    ]
+    if not grants:
+        return
+    first = grants[0]
+    bucket = "*" if first.bucket_id == ALL_BUCKETS else buckets[first.bucket_id].name
+    yield Problem(
+        "raw_prefix_grants",
+        "note",
+        "",
+        f"The cluster has {format_count(len(grants), 'grant')} without a final slash, such as that "
+        f"of the key {first.key_id!r} on {f'{bucket}/{first.prefix}'!r}.",
+        "Such a grant covers every name that begins with its prefix. It stays valid, but a script "
+        "that makes a new one is refused unless it asks for a raw prefix.",
+        (
+            Remedy(
+                "Where a folder is meant, allow it with a final slash, and disallow the old "
+                "prefix. Otherwise add --raw-prefix to your scripts. This lists the grants.",
+                "dynamo key ls",
+            ),
+        ),
+    )
 
 
 def _parse_with_claims(policy: KeyPolicy) -> list[Policy]:

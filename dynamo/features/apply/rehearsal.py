@@ -9,8 +9,9 @@ from contextlib import suppress
 import msgspec
 
 from dynamo.errors import CallersFault, SettingsFull
-from dynamo.features.access.keys import AccessKeyManager
+from dynamo.features.access.keys import AccessKeyManager, RawPrefix
 from dynamo.features.access.rules.entries import ALL_BUCKETS, KeyPolicy, Right, RightName
+from dynamo.features.access.rules.grant_review import is_raw_prefix
 from dynamo.features.bucket_settings.rules.request import SettingsChange
 from dynamo.features.bucket_settings.rules.validation import check_documents
 from dynamo.features.erasure_coding.api import CodeChange, ErasureCodingApi
@@ -28,6 +29,7 @@ class PlannedGrant(msgspec.Struct, forbid_unknown_fields=True):
     key: str
     right: RightName
     prefix: str = ""
+    raw_prefix: bool = False
 
 
 class PlannedStep(msgspec.Struct, forbid_unknown_fields=True):
@@ -103,6 +105,8 @@ class Rehearsal:
         if entry.exists == is_added:
             return
         if is_added:
+            if is_raw_prefix(grant.prefix) and not grant.raw_prefix:
+                raise RawPrefix(bucket or "*", grant.prefix)
             stored_count = self._keys.table.count_grants(bucket_id, grant.key)
             self._keys.check_grant(right, stored_count + self._added_grants[bucket_id, grant.key])
         self._store(entry, BucketProperties() if is_added else None)

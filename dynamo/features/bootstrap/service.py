@@ -85,7 +85,12 @@ class Bootstrapper:
         if await self._has_never_existed(key_entry_name(key_id)):
             with suppress(KeyExists):
                 await self.keys.make(
-                    key_id, None, create_buckets=True, key_id=key_id, secret=self.config.key_secret
+                    key_id,
+                    None,
+                    create_buckets=True,
+                    key_id=key_id,
+                    secret=self.config.key_secret,
+                    reuses_id=True,  # Restored buckets may name it. It owns all buckets anyway.
                 )
 
     async def _grant_ownership(self, key_id: str) -> None:
@@ -184,7 +189,8 @@ def _describe_key_mismatch(node: str, key_id: str, *, key_exists: bool) -> Probl
     else:
         state = "was revoked"
         command = (
-            f"dynamo key make {quoted_id} --id {quoted_id} --secret - --owner '*' --create-buckets"
+            f"dynamo key make {quoted_id} --id {quoted_id} --reuse-id --secret - --owner '*' "
+            "--create-buckets"
         )
     return Problem(
         "bootstrap_key",

@@ -15,6 +15,7 @@ from dynamo.features.access.keys import NoSuchKey
 from dynamo.features.access.permissions import access_of
 from dynamo.features.identity.issuer_client import IssuerClient, IssuerFailed
 from dynamo.features.identity.registry import IssuerRegistry, NoSuchIssuer
+from dynamo.features.identity.rules.github import OWNER_ADVICE, admits_strangers
 from dynamo.features.identity.rules.identity_token import parse_key_set
 from dynamo.features.identity.rules.sts_requests import (
     DURATION_S_MAX,
@@ -259,6 +260,14 @@ class IssuersApi:
         if params.admin and not issuer.client_id:
             raise bad_parameter(
                 "A rule for the admin is for the console, so its issuer needs a client ID."
+            )
+        if admits_strangers(issuer.url, params.claims) and not any(
+            (old_rule.claims, old_rule.key_id) == (params.claims, params.key_id)
+            for old_rule in self.registry.list_rules(issuer).values()
+        ):
+            raise bad_parameter(
+                "All of GitHub shares this issuer, so anybody's repository could match this rule. "
+                + OWNER_ADVICE
             )
         rule = TrustRule(params.issuer, issuer.id, params.claims, params.key_id)
         rule_id = await self.registry.add_rule(rule)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Iterator
 from contextlib import suppress
 
 import msgspec
@@ -12,6 +13,7 @@ from dynamo.errors import BucketExists, CallersFault, NoSuchBucket, OperationRef
 from dynamo.features.access.keys import NoSuchKey
 from dynamo.features.access.rules.entries import key_entry_name
 from dynamo.features.identity.logouts import LogoutRegistry
+from dynamo.features.identity.rules.github import OWNER_ADVICE, admits_strangers
 from dynamo.features.identity.rules.qualifiers import QualifierIndex
 from dynamo.features.identity.rules.trust import (
     IDENTITY_PREFIXES,
@@ -23,6 +25,7 @@ from dynamo.features.identity.rules.trust import (
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX, ISSUER_PREFIX, TRUST_PREFIX
+from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.keys import is_key_id
 
 ISSUERS_MAX = 100
@@ -55,6 +58,13 @@ class IssuerRegistry:
             rules = filter(self._is_in_effect, self._rules.values())
             self._qualifiers = QualifierIndex(self.issuers, rules)
         return self._qualifiers
+
+    def review_rules(self) -> Iterator[Problem]:
+        """Implement `dynamo.features.access.policy_problems.QualifierIndexSource`."""
+        for rule_id, rule in self._rules.items():
+            issuer = self.issuers.get(rule.issuer)
+            if issuer and admits_strangers(issuer.url, rule.claims) and self._is_in_effect(rule):
+                yield _describe_open_rule(rule_id, rule)
 
     def _update(self, entry: Bucket) -> None:
         if entry.name.startswith((*IDENTITY_PREFIXES, ACCESS_KEY_PREFIX)):
@@ -160,6 +170,21 @@ class IssuerRegistry:
         """Remove a rule if it exists."""
         with suppress(NoSuchBucket):
             await self._buckets.delete(TRUST_PREFIX + rule_id)
+
+
+def _describe_open_rule(rule_id: str, rule: TrustRule) -> Problem:
+    role = "the admin" if rule.key_id is None else f"the key {rule.key_id!r}"
+    return Problem(
+        "trust_rule_open",
+        "note",
+        rule_id,
+        f"The trust rule {rule_id} lets anybody's repository on GitHub act as {role}.",
+        "It stays in effect, but a new rule like it is refused.",
+        (
+            Remedy(f"Make a narrower rule with `dynamo key trust`. {OWNER_ADVICE}"),
+            Remedy("Then remove this one.", f"dynamo key untrust {rule_id}"),
+        ),
+    )
 
 
 def _encode_entry(content: Issuer | TrustRule) -> BucketProperties:

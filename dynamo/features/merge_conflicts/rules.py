@@ -10,6 +10,7 @@ import msgspec
 
 from dynamo.features.access.rules.bucket_rules import POLICY
 from dynamo.features.access.rules.entries import Right, parse_grant_entry_name
+from dynamo.features.access.rules.grant_review import is_raw_prefix
 from dynamo.features.feed.rules.subscriptions import REPLICATION
 from dynamo.features.mirrors.rules.configuration import mirrors_of, replace_mirrors
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
@@ -120,10 +121,11 @@ def _describe_grants(rights: Sequence[Right]) -> str:
 
 def _offer_grant(right: Right, bucket: str) -> Remedy:
     scope = f"{bucket}/{right.prefix}" if right.prefix else bucket
-    return Remedy(
-        "Give back each grant that a client needs. It then covers the files of both clusters.",
-        f"dynamo key allow {quote(right.key_id)} --{right.right} {quote(scope)}",
-    )
+    text = "Give back each grant that a client needs. It then covers the files of both clusters."
+    if is_raw_prefix(right.prefix):
+        scope += "/"
+        text += " If this one was not meant for a folder, omit the slash and add --raw-prefix."
+    return Remedy(text, f"dynamo key allow {quote(right.key_id)} --{right.right} {quote(scope)}")
 
 
 def _is_minor(difference: SettingDifference) -> bool:

@@ -96,7 +96,7 @@ def test_global_grant_covers_later_buckets_and_ends_with_its_key(store: Store) -
     store.api("DELETE", "/v1/keys/all/rights?right=owner")
     assert store.signed("PUT", "/later", *key) == "BucketAlreadyExists"
     store.api("DELETE", "/v1/keys/all")
-    assert store.make_key("", id="all", secret=SECRET)["in_all_buckets"] == []
+    assert store.make_key("", id="all", secret=SECRET, reuse_id=True)["in_all_buckets"] == []
 
 
 def test_a_rotation_keeps_buckets_and_ends_the_old_secret_after_the_overlap(store: Store) -> None:

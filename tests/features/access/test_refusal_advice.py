@@ -59,26 +59,29 @@ def store() -> Store:
 
 
 @pytest.mark.parametrize("files", ["/box", FILES])
-def test_the_grant_for_a_file_covers_no_other(store, files):
+def test_the_grant_for_a_file_is_for_its_folder_and_says_so(store, files):
     for method, name, grant in (
-        ("GET", "a", "--read box/a"),
-        ("PUT", "in/it's new", "--write 'box/in/it'\"'\"'s new'"),
-        ("PUT", f"long/{'x' * 500}", "--write box/long/"),
+        ("GET", "a", "--read box"),
+        ("PUT", "in/it's/new", "--write 'box/in/it'\"'\"'s/'"),
+        ("PUT", f"long/{'x' * 500}/a", "--write box/long/"),
         ("PUT", "lines/a\nb/c", "--write box/lines/"),
-        ("DELETE", "a", "--write box/a"),
+        ("PUT", "customers/17", "--write box/customers/"),
+        ("DELETE", "a", "--write box"),
     ):
         line = f"{method} {files}/{quote(name)}"
         message = store.refusal(line)
-        assert f"`dynamo key allow app {grant}`" in message
+        scope = "folder" if "/" in name else "bucket"
+        assert f"for the whole {scope} (`dynamo key allow app {grant}`)" in message
+        assert message.count("dynamo key") == 1
         store.follow(message)
         assert store.as_app(line).status < 300
-    assert "--write box/other`" in store.refusal(f"PUT {files}/other")
 
 
 @pytest.mark.parametrize(
     ("line", "advice"),
     [
         ("GET /box?prefix=in/", "--read box/in/`"),
+        ("GET /box?prefix=in/a", "--read box/in/`"),
         ("GET /box?versions", "--read box`"),
         ("GET /box?uploads", "--write box`"),
         ("GET /box?location", "--read box`"),
@@ -114,10 +117,10 @@ def test_a_writer_may_publish_only_its_own_folder_and_keeps_its_policy(store, ha
     assert store.as_app("GET /box/a").status == (200 if has_policy else 403)
 
 
-def test_the_second_command_covers_the_folder_also_for_an_id_like_an_option(store):
+def test_the_command_covers_the_folder_also_for_an_id_like_an_option(store):
     store.make_key("odd", id="-odd", secret="odd-secret")
     key = {"Authorization": "Bearer -odd.odd-secret"}
-    command = store.refusal("PUT /box/in/a", key).split("`")[3]
+    command = store.refusal("PUT /box/in/a", key).split("`")[1]
     store.succeed(command.removeprefix("dynamo "))
     assert store.as_app("PUT /box/in/b", key).status == 200
     assert store.as_app("PUT /box/inner", key).status == 403

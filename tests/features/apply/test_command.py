@@ -169,8 +169,10 @@ def test_rotation_stays_and_the_advice_restores_the_match(app) -> None:
 def test_list_of_grants_is_complete_only_for_the_buckets_of_the_file(app) -> None:
     app.apply(PLAIN)
     app.run("bucket make BUCKET-other")
-    app.run("key allow KEY --read '*' --read BUCKET/a --read BUCKET-other --write BUCKET")
-    result = app.apply(PLAIN.replace("[BUCKET]", "[BUCKET/a, BUCKET/b c&d]"))
+    app.run(
+        "key allow KEY --read '*' --read BUCKET/a --read BUCKET-other --write BUCKET --raw-prefix"
+    )
+    result = app.apply(PLAIN.replace("[BUCKET]", "[BUCKET/a, {raw_prefix: BUCKET/b c&d}]"))
     assert app.grants() == [
         *("read BUCKET-other/", "read BUCKET/a", "read BUCKET/b c&d", "write BUCKET/")
     ]
@@ -183,7 +185,7 @@ def test_key_with_another_secret_gains_nothing_from_a_changed_bucket_policy(app)
     app.apply(GUARDED)
     app.run("key rotate KEY --secret the-newer-secret --yes")
     text = "buckets: {BUCKET: {policy: none}}\nkeys: {KEY: {secret_env: APP_SECRET, %s}}"
-    for restriction in ("write: [BUCKET/c]", "policy: none"):
+    for restriction in ("write: [BUCKET/c/]", "policy: none"):
         assert "No bucket policy can change" in app.apply(text % restriction, status=1).stderr
         assert not app.can("PUT", "/BUCKET/a/x", "the-newer-secret")
 

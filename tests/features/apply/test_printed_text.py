@@ -91,7 +91,7 @@ def test_bucket_set_accepts_the_versioning_that_show_prints(node):
 
 def test_a_rule_or_a_grant_cannot_add_lines_to_a_plan(node):
     put(node, "settings", make_rule(FORGED, INVISIBLE))
-    put(node, "keys/app", {"right": "read", "prefix": FORGED})
+    put(node, "keys/app", {"right": "read", "prefix": FORGED, "raw_prefix": True})
     text = "buckets: {b: {lifecycle: none}}\nkeys: {app: {read: []}}"
     escaped = r"tmp\nkey contractor: revoke\n"
     lines = [
@@ -108,7 +108,7 @@ def test_a_rule_or_a_grant_cannot_add_lines_to_a_plan(node):
 def test_an_export_escapes_invisible_characters_and_keeps_them(node):
     settings = make_rule(FORGED + INVISIBLE, f"{INVISIBLE} \\" * 30)
     put(node, "settings", settings)
-    put(node, "keys/app", {"right": "read", "prefix": INVISIBLE})
+    put(node, "keys/app", {"right": "read", "prefix": INVISIBLE, "raw_prefix": True})
     export = node.succeed("apply --export --strict").stdout
     assert export.replace("\n", "").isprintable()
     assert "ä" in export

@@ -56,7 +56,7 @@ def app() -> Application:
         (bucket(f"keep_old: 30d, {EXPIRY % 9}"), bucket(EXPIRY % 9), "removes `keep_old: 30d`"),
         (bucket(EXPIRY % 90), bucket(EXPIRY % 9), "after 9 days instead of after 90 days"),
         (bucket(""), bucket("n: 1"), "1 replica of each file"),
-        (bucket(""), key("read: [BUCKET/customer-1]"), "BUCKET/customer-10/"),
+        (bucket(""), key("read: [BUCKET//customer-1/]"), "begin with a slash"),
         (bucket("public: read"), bucket("max: 1GB"), "BUCKET stays public"),
         (bucket(f"policy: {PUBLIC}"), bucket("max: 1GB"), "public policy of BUCKET"),
         (bucket(f"policy: {PUBLIC}"), "buckets: {other: }", "stay public: BUCKET."),
@@ -205,7 +205,7 @@ def test_ambiguous_name_revokes_nothing(app) -> None:
 def test_export_names_what_it_lacks_and_never_copies_a_key_without_its_policy(app) -> None:
     app.apply(PLAIN)
     app.run("bucket make '*'")
-    app.run("key make odd --id odd --read 'BUCKET/a*' --write '*'")
+    app.run("key make odd --id odd --read 'BUCKET/a*' --raw-prefix --write '*'")
     assert app.cluster.s3("PUT", app.fill("/BUCKET?acl"), x_amz_acl="public-read").status == 200
     document = json.dumps({"Statement": [{"Effect": "Deny", "Action": "*", "Resource": "*"}]})
     keys = app.cluster.cluster.nodes["n1"].features.access.keys

@@ -62,9 +62,8 @@ class Secured(Operator):
         return self.store.do("owner", *request)
 
     def make_key(self, key, secret=SECRET):
-        self.admin(
-            "POST", "/v1/keys", {"name": key, "id": key, "secret": secret, "create_buckets": True}
-        )
+        body = {"name": key, "id": key, "secret": secret, "create_buckets": True, "reuse_id": True}
+        self.admin("POST", "/v1/keys", body)
 
     def rotate(self, key, secret):
         self.admin("POST", f"/v1/keys/{key}/rotate", {"secret": secret})

@@ -143,6 +143,6 @@ def test_expiry_warns_exactly_if_some_file_is_deleted_sooner(old: list, new: lis
     assert any("will delete" in warning.message for warning in warnings) == is_sooner
 
 
-def test_grant_warns_unless_it_names_a_folder_or_a_bucket() -> None:
+def test_grant_warns_if_its_prefix_is_unlikely_to_match() -> None:
     kinds = [[w.kind for w in list_grant_warnings("b", p)] for p in ("", "a/", "a", "a/*", "/a/")]
-    assert kinds == [[], [], ["opens_more"], ["no_effect"], ["no_effect"]]
+    assert kinds == [[], [], [], ["no_effect"], ["no_effect"]]

@@ -103,11 +103,11 @@ def test_a_refused_move_keeps_the_source(store):
     assert "Nothing changed" in refusal["detail"]
     grants = f"/v1/buckets/{bucket.name}/keys/app"
     store.call(f"PUT {grants}", {"right": "read"})
-    store.call(f"PUT {grants}", {"right": "write", "prefix": "b"})
+    store.call(f"PUT {grants}", {"right": "write", "prefix": "b", "raw_prefix": True})
     client = Rest(store, bucket.name, APP)
     assert problem(client.move("a", "b")) == (403, "access_denied")
     assert read_last_audit_entry(bucket) == "refusal"
-    store.call(f"PUT {grants}", {"right": "write", "prefix": "a"})
+    store.call(f"PUT {grants}", {"right": "write", "prefix": "a", "raw_prefix": True})
     assert decode(client.move("a", "b"))["source_deleted"]
 
 

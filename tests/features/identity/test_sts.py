@@ -136,7 +136,7 @@ def test_a_session_and_its_uploads_end_with_the_parent(store, line):
     upload = SlowClient(store, "PUT /box/slow", session, S3_PORT)
     assert store.call(ADMIN, line).status == 200
     assert upload.send(b"x").status == 403
-    store.call(ADMIN, "POST /v1/keys", {"id": "root", "secret": SECRET})
+    store.call(ADMIN, "POST /v1/keys", {"id": "root", "secret": SECRET, "reuse_id": True})
     assert store.call(session, READ).error == (403, "InvalidAccessKeyId")
 
 

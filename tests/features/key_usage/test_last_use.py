@@ -368,7 +368,7 @@ def test_a_new_key_does_not_inherit_the_use_of_its_id():
     store = Store()
     store.use()
     assert store.call(ADMIN, "DELETE /v1/keys/app").status == 200
-    store.make_key("app", id="app")
+    store.make_key("app", id="app", reuse_id=True)
     assert store.last_use()[:2] == ("never", None)
 
 

@@ -267,7 +267,9 @@ class Contents:
         if self._has("0.4.0"):
             await self._configure("/site", "website", "index.html")
             grant = f"/v1/keys/{await self._add_key('auditor')}/rights"
-            await self._administer("PUT", grant, {"right": "read", "prefix": "sm"})
+            needs_opt_in = self._has("0.13.0") and self._deployment.release.name != "0.13.0"
+            opt_in = {"raw_prefix": True} if needs_opt_in else {}
+            await self._administer("PUT", grant, {"right": "read", "prefix": "sm", **opt_in})
             self._expect("/sealed/small", b"secret", user="auditor")
             self._expect("/sealed/chunk", 403, user="auditor")
 

@@ -17,7 +17,7 @@ from dynamo.cli_support.option_types import DURATION, warn_of_ambiguous_point
 from dynamo.cli_support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli_support.session import Session, confirm, warn, with_cluster, with_yes_option
 from dynamo.cli_support.terminal import print_table
-from dynamo.client.failure import Failure
+from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.login import read_login, read_piped_line, store_login
 from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.client.paths import StoredPath
@@ -36,7 +36,11 @@ from dynamo.features.access.commands.service_accounts import (
     warn_of_valid_accounts,
     with_accounts_option,
 )
-from dynamo.features.access.rules.grant_review import list_grant_warnings
+from dynamo.features.access.rules.grant_review import (
+    explain_raw_prefix,
+    is_raw_prefix,
+    list_grant_warnings,
+)
 from dynamo.features.access.rules.service_accounts import (
     append_account,
     format_accounts,
@@ -54,21 +58,28 @@ from dynamo.text.phrases import (
 from dynamo.text.timestamps import read_deadline
 
 RIGHTS = {
-    "read": "Allow reading and listing files in this bucket or prefix. '*' means all current and "
+    "read": "Allow reading and listing files in this bucket or folder. '*' means all current and "
     "future buckets.",
-    "write": "Allow writing and deleting files in this bucket or prefix.",
+    "write": "Allow writing and deleting files in this bucket or folder.",
     "owner": "Grant full control of this bucket.",
 }
 
+_Grant = tuple[StoredPath, str]
+
 
 def with_grant_options(callback: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the --read, --write and --owner options to a command."""
+    """Add the --read, --write and --owner options to a command, and --raw-prefix."""
+    callback = click.option(
+        "--raw-prefix",
+        is_flag=True,
+        help="Accept a prefix without a final slash. photos/a1 then also covers photos/a17/.",
+    )(callback)
     for right, help_text in reversed(RIGHTS.items()):
         callback = click.option(
             f"--{right}",
             multiple=True,
             type=STORED_PATH,
-            metavar="BUCKET" if right == "owner" else "BUCKET[/PREFIX]",
+            metavar="BUCKET" if right == "owner" else "BUCKET[/FOLDER/]",
             help=help_text,
         )(callback)
     return callback
@@ -120,6 +131,12 @@ def _read_expiry(text: str, now: float) -> str:
 @click.option("--expires", metavar="TIME", help="Expiry of the key, such as 90d or 2027-01-31.")
 @click.option("--email", default="", help="Email address that identifies the key in S3 ACLs.")
 @click.option("--id", "key_id", help="Use this key ID instead of a random one.")
+@click.option(
+    "--reuse-id",
+    is_flag=True,
+    help="Accept the ID of a revoked key. The new key gets that key's buckets, and what policies "
+    "and ACLs allow it.",
+)
 @with_secret
 @with_cluster
 def make(
@@ -129,22 +146,26 @@ def make(
     expires: str | None,
     email: str,
     key_id: str | None,
+    reuse_id: bool,
     secret: str | None,
+    raw_prefix: bool,
     **rights: tuple[str],
 ) -> None:
     """Create an access key and print it. NAME is a display name."""
     expires_at = None if expires is None else _read_expiry(expires, session.timing.wall())
     client = session.client()
     grants = list(_read_grants(rights))
-    _check_new_key(client, name, key_id, [path for path, _ in grants])
+    _check_new_key(client, name, key_id, grants, raw_prefix)
     body: dict[str, Any] = {"name": name, "create_buckets": create_buckets}
-    options = {"email": email or None, "expires": expires_at, "id": key_id, "secret": secret}
+    options = {"email": email or None, "expires": expires_at, "secret": secret}
     body |= {field: value for field, value in options.items() if value is not None}
+    if key_id is not None:
+        body |= {"id": key_id, "reuse_id": reuse_id}
     # A retry could create a second key.
     new_key = client.request("POST", "/v1/keys", body=body, repeat=False).json()
     quoted_id = shlex.quote(new_key["id"])
     try:
-        _add_grants(client, new_key["id"], grants)
+        _add_grants(client, new_key["id"], grants, raw_prefix)
     except Failure as failure:
         advice = f"The key is not usable. `dynamo key rm {quoted_id}` removes it."
         if secret is not None:
@@ -163,26 +184,31 @@ def make(
             "on all nodes.",
             err=True,
         )
-    if not grants and not create_buckets:
-        click.echo(
-            "The key has no permissions yet. Give it either a policy or grants:\n"
-            f"    dynamo key policy {quoted_id} FILE\n"
-            f"    dynamo key allow {quoted_id} --read BUCKET --write BUCKET\n"
-            "For private folders, use only a policy. A grant applies to all users of the key.",
-            err=True,
-        )
+    if not (grants or create_buckets or reuse_id):
+        _suggest_permissions(quoted_id)
+
+
+def _suggest_permissions(quoted_id: str) -> None:
+    click.echo(
+        "The key has no permissions yet. Give it either a policy or grants:\n"
+        f"    dynamo key policy {quoted_id} FILE\n"
+        f"    dynamo key allow {quoted_id} --read BUCKET --write BUCKET\n"
+        "For private folders, use only a policy. A grant applies to all users of the key.",
+        err=True,
+    )
 
 
 def _check_new_key(
-    client: NodeClient, name: str, key_id: str | None, paths: list[StoredPath]
+    client: NodeClient, name: str, key_id: str | None, grants: list[_Grant], raw_prefix: bool
 ) -> None:
-    """Raise `Failure` if a bucket is missing. Warn if another key has this name."""
-    for path in paths:
+    """Raise `Failure` if a grant would be refused. Warn if another key has this name."""
+    for path, _ in grants:
         if path.bucket != ALL:
             client.request("GET", f"/v1/buckets/{quote_segment(path.bucket)}")
-    namesake_ids = [
-        key["id"] for key in fetch_keys(client) if key["name"] == name and key["id"] != key_id
-    ]
+    keys = fetch_keys(client)
+    if not raw_prefix:
+        _require_folders(grants, next((key for key in keys if key["id"] == key_id), {}))
+    namesake_ids = [key["id"] for key in keys if key["name"] == name and key["id"] != key_id]
     if name and namesake_ids:
         click.echo(
             f"The name {escape_control_chars(name)} is also used by "
@@ -266,14 +292,16 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
 @click.argument("key")
 @with_grant_options
 @with_cluster
-def allow(session: Session, key: str, **rights: tuple[str]) -> None:
+def allow(session: Session, key: str, raw_prefix: bool, **rights: tuple[str]) -> None:
     """Grant permissions to a key. KEY is its name or its id."""
     grants = list(_read_grants(rights))
     if not grants:
         raise click.UsageError("Specify a permission, such as --read photos.")
     client = session.client()
     access_key = find_key(client, key)
-    _add_grants(client, access_key["id"], grants)
+    if not raw_prefix:
+        _require_folders(grants, access_key)
+    _add_grants(client, access_key["id"], grants, raw_prefix)
     if access_key.get("policy"):
         click.echo("The key's policy may still deny access. See `dynamo key check`.", err=True)
 
@@ -438,7 +466,7 @@ def _summarize_permissions(key: Json) -> str:
     return ", ".join((*describe_grants(key), *policies)) or "none"
 
 
-def _read_grants(rights: Mapping[str, Iterable[str]]) -> Iterable[tuple[StoredPath, str]]:
+def _read_grants(rights: Mapping[str, Iterable[str]]) -> Iterable[_Grant]:
     """Yield a (path, permission) pair for each --read, --write and --owner option."""
     for right, path_texts in rights.items():
         for text in path_texts:
@@ -450,10 +478,26 @@ def _read_grants(rights: Mapping[str, Iterable[str]]) -> Iterable[tuple[StoredPa
             yield path, right
 
 
-def _add_grants(client: NodeClient, key_id: str, grants: Iterable[tuple[StoredPath, str]]) -> None:
+def _require_folders(grants: list[_Grant], key: Json) -> None:
+    """Refuse a raw prefix that the key lacks, as the node would, but before any change."""
+    old_grants = {
+        (grant.get("bucket", ALL), grant["prefix"], grant["right"])
+        for grant in (*key.get("rights", ()), *key.get("in_all_buckets", ()))
+    }
+    for path, right in grants:
+        if is_raw_prefix(path.key) and (path.bucket, path.key, right) not in old_grants:
+            reason = explain_raw_prefix(path.bucket, path.key, "add --raw-prefix")
+            message = f"{escape_control_chars(reason)} Nothing was changed."
+            raise Failure(message, EXIT_USAGE, "raw_prefix")
+
+
+def _add_grants(client: NodeClient, key_id: str, grants: list[_Grant], raw_prefix: bool) -> None:
     for target, right in grants:
         path = _grants_path(client, target.bucket, key_id)
-        client.request("PUT", path, body={"right": right, "prefix": target.key or None})
+        body: dict[str, Any] = {"right": right, "prefix": target.key or None}
+        if raw_prefix and is_raw_prefix(target.key):
+            body["raw_prefix"] = True
+        client.request("PUT", path, body=body)
         for warning in list_grant_warnings(target.bucket, target.key):
             warn(escape_control_chars(warning.message))
 

@@ -5,6 +5,25 @@ from __future__ import annotations
 from dynamo.text.setting_changes import ChangeWarning
 
 
+def is_raw_prefix(prefix: str) -> bool:
+    """Return True if a prefix is no folder, so that `customer-1` also covers `customer-17/`."""
+    return bool(prefix) and not prefix.endswith("/")
+
+
+def explain_raw_prefix(bucket: str, prefix: str, opt_in: str) -> str:
+    """Return why a new grant is refused. `opt_in` tells how to ask for a raw prefix."""
+    path = f"{bucket}/{prefix}"
+    if path.endswith("/*"):
+        return (
+            f"In the grant on {path}, the * is not a wildcard. For the whole folder, write "
+            f"{path[:-1]} instead. For names that begin with that character, {opt_in}."
+        )
+    return (
+        f"A grant on {path} would cover every name that begins with it, such as {path}0/. For a "
+        f"folder, write {path}/ instead. If you mean all those names, {opt_in}."
+    )
+
+
 def list_grant_warnings(bucket: str, prefix: str) -> list[ChangeWarning]:
     """Return the warnings of a grant. `bucket` is `*` for all buckets."""
     path = f"{bucket}/{prefix}"
@@ -17,10 +36,4 @@ def list_grant_warnings(bucket: str, prefix: str) -> list[ChangeWarning]:
     if prefix.startswith("/"):
         message = f"The grant on {path} covers only files whose names begin with a slash."
         return [ChangeWarning("no_effect", "prefix", message)]
-    if prefix and not prefix.endswith("/"):
-        message = (
-            f"The grant on {path} covers every name that begins with it, such as {path}0/. If you "
-            f"mean a folder, replace it with one that ends in a slash: {path}/"
-        )
-        return [ChangeWarning("opens_more", "prefix", message)]
     return []

@@ -42,13 +42,9 @@ def describe_missing_permission(table: AccessTable, operation: AccessOperation) 
     if not decide(table.with_grant(grant), operation).is_allowed:
         return None
     command = _format_grant_command(grant, operation.bucket.name)
-    if grant.prefix and not grant.prefix.endswith("/"):
-        folder = replace(grant, prefix=_folder_of(grant.prefix))
-        return (
-            f"the {grant.right} permission for this name (`{command}`), or for the whole "
-            f"{'folder' if folder.prefix else 'bucket'} "
-            f"(`{_format_grant_command(folder, operation.bucket.name)}`)"
-        )
+    if grant.right != "owner" and grant.prefix != operation.key:
+        scope = "folder" if grant.prefix else "bucket"
+        return f"the {grant.right} permission for the whole {scope} (`{command}`)"
     if grant.right != "owner":
         return f"the {grant.right} permission (`{command}`)"
     ownership = f"the owner's permission (`{command}`)"
@@ -68,10 +64,10 @@ def lacks_only_permission(table: AccessTable, operation: AccessOperation) -> boo
 
 
 def _find_narrowest_grant(operation: AccessOperation) -> Right:
-    """Return the grant for the file or prefix, or for the nearest folder that a grant can name."""
+    """Return the grant for the nearest folder that a grant can name."""
     right = _NARROWEST_RIGHTS[class_of(operation.action)]
     grant = Right(operation.bucket.bucket_id, operation.key_id or "", right)
-    prefix = "" if right == "owner" else operation.key
+    prefix = "" if right == "owner" else operation.key[: operation.key.rfind("/") + 1]
     bytes_max = min(PREFIX_BYTES_MAX, NAME_BYTES_MAX - len(grant.entry_name.encode()))
     while prefix and not (prefix.isprintable() and len(prefix.encode()) <= bytes_max):
         prefix = _folder_of(prefix)

@@ -32,6 +32,7 @@ from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
 from dynamo.text.timestamps import read_deadline, timestamp
 
 ALL_BUCKETS = "*"
+RAW_PREFIX = "raw_prefix"
 
 FileReader = Callable[[str], bytes]
 """Returns the content of a file that the declaration names, or raises `OSError`."""
@@ -57,6 +58,8 @@ class Entry:
     settings: Mapping[str, Any]
     source: Value
     secret: str | None = attrs.field(default=None, repr=False)
+    raw_grants: frozenset[Grant] = frozenset()
+    """The grants that are written as `{raw_prefix: BUCKET/PREFIX}`."""
 
     def line_of(self, setting: str) -> int:
         fields = self.source.fields()
@@ -261,15 +264,18 @@ def _read_key(key: Value, environ: Mapping[str, str], read_file: FileReader) -> 
         # The rest of the entry may stay, although its secret and its buckets are gone.
         return Entry("key", key.name, {"revoked": True}, key)
     settings |= _read_documents(fields, {"policy": documents.parse_key_policy}, read_file)
+    raw_grants = set[Grant]()
     for right in fields.keys() & RIGHTS:
-        settings[right] = list(dict.fromkeys(map(_read_grant, fields[right].items())))
+        items = fields[right].items()
+        settings[right] = list(dict.fromkeys(map(_read_grant, items)))
+        raw_grants.update(_read_grant(item) for item in items if _is_marked_raw(item))
     sources = [fields[name] for name in _SECRET_SOURCES if name in fields]
     if len(sources) > 1:
         raise sources[1].error("Give either secret_env or secret_file.")
     if settings.pop("secret_optional", False) and "secret_env" in fields:
         sources = [source for source in sources if source.text() in environ]
     secret = _read_secret(sources[0], environ, read_file) if sources else None
-    return Entry("key", key.name, settings, key, secret)
+    return Entry("key", key.name, settings, key, secret, frozenset(raw_grants))
 
 
 def _read_options(fields: Mapping[str, Value], options: Mapping[str, _Option]) -> dict[str, Any]:
@@ -305,7 +311,13 @@ def _read_documents(
             yield name, None if is_none else documents.read_document(fields[name], parse)
 
 
+def _is_marked_raw(value: Value) -> bool:
+    return isinstance(value.content, dict) and value.content.keys() == {RAW_PREFIX}
+
+
 def _read_grant(value: Value) -> Grant:
+    if _is_marked_raw(value):
+        value = attrs.evolve(value.fields()[RAW_PREFIX], name=value.name)
     if value.is_blank or not isinstance(value.content, str):
         raise value.error(f"{value.name} takes a list like [photos, logs/2026/], or [] for none.")
     bucket, _, prefix = value.content.removeprefix("s3://").partition("/")

@@ -12,7 +12,13 @@ import yaml
 
 from dynamo.features.access.rules.bucket_policy import parse_policy
 from dynamo.features.access.rules.entries import RIGHTS
-from dynamo.features.apply.rules.declaration import ALL_BUCKETS, parse_declaration
+from dynamo.features.access.rules.grant_review import is_raw_prefix
+from dynamo.features.apply.rules.declaration import (
+    ALL_BUCKETS,
+    RAW_PREFIX,
+    Grant,
+    parse_declaration,
+)
 from dynamo.features.apply.rules.documents import format_cors, normalize_policy
 from dynamo.features.apply.rules.mappings import BLOCK_FLAGS
 from dynamo.features.apply.rules.plan import make_plan
@@ -153,13 +159,14 @@ def _format_key(key: Json) -> Json:
     policy = read_key_policy(key)
     fields = {"create_buckets": key["create_buckets"], "expires": key["expires"]}
     for right in RIGHTS:
-        fields[right] = [
-            f"{grant.bucket}/{grant.prefix}" if grant.prefix else grant.bucket
-            for grant in grants
-            if grant.right == right
-        ]
+        fields[right] = [_format_grant(grant) for grant in grants if grant.right == right]
     fields["policy"] = policy != OPAQUE_POLICY and policy
     return ({} if key["name"] == key["id"] else {"name": key["name"]}) | _drop_empty(fields)
+
+
+def _format_grant(grant: Grant) -> str | Json:
+    place = f"{grant.bucket}/{grant.prefix}" if grant.prefix else grant.bucket
+    return {RAW_PREFIX: place} if is_raw_prefix(grant.prefix) else place
 
 
 def _format_size(size: int) -> str:

@@ -10,11 +10,15 @@ from urllib import parse
 import attrs
 
 from dynamo.features.access.rules.entries import KeyPolicy
-from dynamo.features.access.rules.grant_review import list_grant_warnings
+from dynamo.features.access.rules.grant_review import (
+    explain_raw_prefix,
+    is_raw_prefix,
+    list_grant_warnings,
+)
 from dynamo.features.access.rules.identity_policy import list_policy_warnings
 from dynamo.features.access.rules.policy_changes import list_key_policy_warnings
 from dynamo.features.apply.rules import interim_policies
-from dynamo.features.apply.rules.declaration import ALL_BUCKETS, Entry, Grant
+from dynamo.features.apply.rules.declaration import ALL_BUCKETS, RAW_PREFIX, Entry, Grant
 from dynamo.features.apply.rules.descriptions import describe_change
 from dynamo.features.apply.rules.documents import encode_policy, normalize_policy
 from dynamo.features.apply.rules.interim_policies import SUSPENSION
@@ -155,7 +159,7 @@ class KeyPlanner:
                 extras.append(str(grant))
         for grant in new_grants:
             if grant not in old_grants:
-                plan.steps.append(_change_grant(Phase.PERMISSIONS, key, "allow", grant))
+                _plan_new_grant(plan, key, grant)
             for warning in list_grant_warnings(grant.bucket, grant.prefix):
                 plan.warnings.append(Note(key.line_of(grant.right), warning.message))
         if extras:
@@ -163,6 +167,15 @@ class KeyPlanner:
             if any(grant in extras for grant in map(str, old_grants)):
                 message += f" `dynamo key disallow {quote(key.name)} BUCKET` removes grants."
             plan.warnings.append(Note(key.source.line, message))
+
+
+def _plan_new_grant(plan: Plan, key: Entry, grant: Grant) -> None:
+    if is_raw_prefix(grant.prefix) and grant not in key.raw_grants:
+        place = json.dumps(f"{grant.bucket}/{grant.prefix}", ensure_ascii=False)
+        message = explain_raw_prefix(grant.bucket, grant.prefix, f"write {{{RAW_PREFIX}: {place}}}")
+        plan.blockers.append(Note(key.line_of(grant.right), message))
+    else:
+        plan.steps.append(_change_grant(Phase.PERMISSIONS, key, "allow", grant))
 
 
 def is_covered(key: Entry, grant: Grant, named_buckets: Collection[str]) -> bool:
@@ -183,7 +196,11 @@ def _explain_skip(key: Entry, state: State) -> str:
     refusal = state.key_refusals.get(key.name)
     current = state.keys.get(key.name, {})
     if refusal == "key_revoked":
-        return "It was revoked. Write `revoked: true`, or give it a new ID and secret."
+        return (
+            "It was revoked, or a restored bucket names its ID. Write `revoked: true`, or give it "
+            "a new ID and secret. To give the same user the ID back, create the key with `dynamo "
+            "key make --reuse-id`. To replace a secret, use `dynamo key rotate` instead."
+        )
     if refusal == "key_exists":
         return (
             "It has another secret in the cluster. Provide that one, or replace it with "
@@ -240,7 +257,9 @@ def _create_key(key: Entry, policy: Json | None, changes: list[Change]) -> Step:
 
 
 def _change_grant(phase: Phase, key: Entry, action: str, grant: Grant) -> Step:
-    fields = {"right": grant.right, "prefix": grant.prefix}
+    fields: dict[str, object] = {"right": grant.right, "prefix": grant.prefix}
+    if action == "allow" and is_raw_prefix(grant.prefix):
+        fields["raw_prefix"] = True
     probe: dict[str, object] = {action: {"key": key.name, **fields}}
     path = make_path("keys", key.name, "rights")
     if grant.bucket != ALL_BUCKETS:

@@ -2,9 +2,9 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {get, pathOf, send} from "./api.js";
 import {accessReport, readAccess} from "./bucket_access.js";
-import {sendAndWarn} from "./change_warnings.js";
 import {openDialog} from "./dialog.js";
 import {readable} from "./file_names.js";
+import {putGrant, rawPrefixChoice} from "./key_permissions.js";
 import {accountLabel, accountsOf, offerToTakeGrant} from "./service_accounts.js";
 import {session} from "./session.js";
 
@@ -47,9 +47,9 @@ export function showPermissions(bucket, closed) {
       <label>Allow this key <input name="key" list="known-keys" autocomplete="off" placeholder="its id"></label>
       <datalist id="known-keys">${[...state.names].map(([id, name]) => html`<option value=${id}>${name}</option>`)}</datalist>
       <label>It may <select name="right"><option value="read">read</option><option value="write">write</option><option value="owner">own the bucket</option></select></label>
-      <label>Only files that begin with <input name="prefix" autocomplete="off" placeholder="all files"></label>`,
-    act: ({key, right, prefix}) => attempt(() =>
-      sendAndWarn("PUT", `${path}/${encodeURIComponent(key.trim())}`, {right, prefix: prefix || null})),
+      <label>Only files that begin with <input name="prefix" autocomplete="off" placeholder="all files"></label>
+      ${rawPrefixChoice()}`,
+    act: ({key, ...grant}) => attempt(() => putGrant(`${path}/${encodeURIComponent(key.trim())}`, grant)),
   });
   attempt(async () => {
     // Only the admin sees the names of all keys.

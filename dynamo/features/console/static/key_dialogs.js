@@ -30,11 +30,12 @@ export function makeKey(buckets, keys, changed) {
       <label>Expires <select name="ends">${options(ENDS)}</select></label>
       <details><summary>Choose its id and secret</summary>
         <label>Id <input name="key_id" autocomplete="off" spellcheck="false" placeholder="random"></label>
-        <label>Secret <input name="secret" type="password" autocomplete="new-password" placeholder="random"></label></details>`,
-    act: async ({name, bucket, may = "read write", makes, ends, key_id: id, secret}) => {
+        <label>Secret <input name="secret" type="password" autocomplete="new-password" placeholder="random"></label>
+        <label class="check"><input type="checkbox" name="reuses_id"> Reuse the id of a revoked key, and inherit its buckets</label></details>`,
+    act: async ({name, bucket, may = "read write", makes, ends, key_id: id, secret, reuses_id: reusesId}) => {
       if (keys.some(key => key.name === name.trim())) throw new Error("A key has this name already. Choose another one.");
       const expires = ends ? new Date(Date.now() + ends * DAY_MS).toISOString() : null;
-      const key = await post("v1/keys", {name: name.trim(), expires, create_buckets: Boolean(makes), id: id.trim() || null, secret: secret || null});
+      const key = await post("v1/keys", {name: name.trim(), expires, create_buckets: Boolean(makes), id: id.trim() || null, secret: secret || null, reuse_id: Boolean(reusesId)});
       let error = "";
       try {
         for (const right of bucket ? may.split(" ") : []) await post(`${pathOf(bucket)}/keys/${encodeURIComponent(key.id)}`, {right}, "PUT");

@@ -53,28 +53,35 @@ function row(key, {bucket, prefix}, changed) {
   return html`<tr><th scope="row">${bucket === null ? html`<i>${place}</i>` : html`<bdi>${place}</bdi>`}</th>${RIGHTS.map(box)}</tr>`;
 }
 
+/** Render the checkbox that accepts a prefix without a final slash. */
+export const rawPrefixChoice = () =>
+  html`<label class="check"><input type="checkbox" name="raw"> Raw prefix: without a final slash, a1 also covers a17/</label>`;
+
+/** Grant a permission. `raw` is the value of `rawPrefixChoice`. */
+export const putGrant = (path, {right, prefix, raw}) =>
+  sendAndWarn("PUT", path, {right, prefix: prefix || null, ...(raw ? {raw_prefix: true} : {})});
+
 /** Render the form that grants a permission on a prefix. */
 function folderForm(key, buckets, changed) {
   const submit = event => {
     event.preventDefault();
-    const {bucket, prefix, right} = Object.fromEntries(new FormData(event.target));
-    change(key, {bucket, right, prefix}, true, changed).then(() => event.target.reset());
+    change(key, Object.fromEntries(new FormData(event.target)), true, changed).then(() => state.error || event.target.reset());
   };
   return html`<details><summary>Only files in a folder</summary><form class="folder-right" @submit=${submit}>
     <select name="bucket" aria-label="Bucket">${buckets.map(name => html`<option>${name}</option>`)}</select>
     <input name="prefix" required placeholder="2026/" aria-label="Prefix">
     <select name="right" aria-label="Permission"><option value="read">Read</option><option value="write">Write</option></select>
-    <button ?disabled=${state.isBusy}>Allow</button></form></details>`;
+    <button ?disabled=${state.isBusy}>Allow</button>${rawPrefixChoice()}</form></details>`;
 }
 
 /** Grant or revoke a permission. */
-async function change(key, {bucket, right, prefix}, isGiven, changed) {
+async function change(key, {bucket, right, prefix, raw}, isGiven, changed) {
   Object.assign(state, {error: "", isBusy: true});
   redraw();
   const pathOfGrants = id => (bucket === null ? `v1/keys/${encodeURIComponent(id)}/rights` : `${pathOf(bucket)}/keys/${encodeURIComponent(id)}`);
   const take = id => send("DELETE", `${pathOfGrants(id)}?${new URLSearchParams({right, prefix: prefix ?? ""})}`);
   try {
-    if (isGiven) await sendAndWarn("PUT", pathOfGrants(key.id), {right, prefix: prefix || null});
+    if (isGiven) await putGrant(pathOfGrants(key.id), {right, prefix, raw});
     else await take(key.id).then(() => offerToTakeGrant(key.accounts, take, changed));
   } catch (error) {
     state.error = error.message;
