@@ -158,7 +158,7 @@ async def finish_migration(deployment):
 async def restore_and_continue_backup(deployment):
     folder, spare = str(deployment.folder / "backup"), deployment.spare
     await spare.cluster.start()
-    await run(spare, "backup", "restore", folder)
+    await run(spare, "backup", "restore", folder, "--active")
     await check_responses(spare, deployment.manifest.backed_up, UNSTABLE_IN_RESTORE)
     if deployment.has("0.6.0"):
         await check_logins(spare)

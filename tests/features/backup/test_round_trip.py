@@ -153,7 +153,7 @@ def test_webhooks_and_mirrors_start_after_the_files_are_restored(is_passive):
     receiver.posted.clear()
 
     new = Operator(Site(far, 2))
-    said = new.run("restore dir --passive" if is_passive else "restore dir").stderr
+    said = new.run(f"restore dir {'--passive' if is_passive else '--active'}").stderr
     assert f"webhooks and mirrors {'are left out' if is_passive else 'are now active'}" in said
     new.s3.put("later")
     new.s3.cluster.pass_time(10)

@@ -13,13 +13,7 @@ import click
 
 from dynamo.cli_support.option_types import warn_of_ambiguous_point
 from dynamo.cli_support.path_arguments import parse_path
-from dynamo.cli_support.session import (
-    Session,
-    confirm,
-    confirm_or_warn,
-    with_cluster,
-    with_yes_option,
-)
+from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.features.backup.commands.arguments import (
     read_passphrase,
@@ -75,6 +69,12 @@ _JSON_COUNTERS = (
     is_flag=True,
     help="Leave out lifecycle rules, webhooks and mirrors. Use this for a test restore.",
 )
+@click.option(
+    "--active",
+    "is_active",
+    is_flag=True,
+    help="Start the saved webhooks and mirrors. Use this if the saved cluster is gone.",
+)
 @click.option("--dry-run", "is_dry_run", is_flag=True, help="Only show what would change.")
 @with_yes_option
 @with_cluster
@@ -86,15 +86,21 @@ def restore(
     This adds the files that the cluster lacks or cannot read, and deletes none. A file that differs
     is kept, unless you add --overwrite. Permissions are those of the snapshot, less what was
     revoked since. The command can be repeated safely, and needs the admin token.
+
+    Buckets that were saved with mirrors or webhooks need --passive or --active, unless they still
+    exist in the saved cluster, or get another name.
     """
     bucket, prefix = ("", "") if only is None else parse_path(only)
     options = RestoreOptions(bucket=bucket, prefix=prefix, **flags)
     if options.new_name and not bucket:
         raise Failure("--as requires a bucket name after DIR.", EXIT_USAGE)
+    if options.is_passive and options.is_active:
+        raise Failure("--passive and --active exclude each other. Give one of them.", EXIT_USAGE)
     with open_to_read(path, read_passphrase) as repo, closing(BackupClient(session)) as client:
         now = session.timing.wall()
         snapshots = SnapshotBrowser(repo, _choose_snapshot(repo, as_of, options, now), now)
         run = RestoreRun(client, snapshots, read_full_catalog(client), options)
+        _require_mode(run)
         empty_buckets = run.list_empty_name_clashes()
         _confirm_risks(run, empty_buckets, yes or options.is_dry_run)
         counts = run.run(empty_buckets)
@@ -104,6 +110,31 @@ def restore(
     _print_summary(counts, options)
     if problem:
         raise Failure(problem, EXIT_NOT_FOUND)
+
+
+def _require_mode(run: RestoreRun) -> None:
+    """Raise `Failure` if a copy could reach the saved mirrors or webhooks without --active."""
+    options = run.options
+    if options.is_active:
+        return
+    if options.is_passive and (names := run.list_activated_copies()):
+        problem = (
+            f"The saved mirrors or webhooks of {render_names(names)} are already active in this "
+            "cluster, and --passive cannot stop them. For a test, restore into an empty cluster. "
+            "If this cluster replaces the saved one, use --active instead."
+        )
+    elif not options.is_passive and (names := run.list_sending_buckets()):
+        problem = (
+            f"The backup has mirrors or webhooks for {render_names(names)}, through which this "
+            "cluster could overwrite and delete files at their targets, and send events. For a "
+            "test or a standby, add --passive, which leaves them out. If this cluster replaces the "
+            "saved one, add --active."
+        )
+    else:
+        return
+    if not options.is_dry_run:
+        raise Failure(f"{problem} Nothing was changed.", EXIT_USAGE)
+    warn(f"Without --dry-run, this restore is refused. {problem}")
 
 
 def _confirm_risks(run: RestoreRun, empty_buckets: list[str], yes: bool) -> None:
@@ -130,10 +161,10 @@ def _confirm_risks(run: RestoreRun, empty_buckets: list[str], yes: bool) -> None
             "revoked secrets and permissions. Use the newer copy if possible."
         )
     if access.loses_access_control:
-        confirm_or_warn(
-            "The saved cluster had access keys, but this node has `access: open`. The restored "
-            "files are public to everybody who can reach it, until you set `access: keys`.",
-            yes,
+        confirm_risk(
+            "The saved cluster required access keys, but this node is open, as with `access: "
+            "open`. Everybody who can reach it can read and change the restored files, unless you "
+            "first set `access: keys`."
         )
     if run.list_new_buckets() and (other_keys := access.list_keys_not_in_snapshot()):
         warn(

@@ -81,6 +81,28 @@ class RestoreRun:
             if next(self.client.list_records(existing, "", None), None) is None
         ]
 
+    def list_sending_buckets(self) -> list[str]:
+        """Return the buckets that were saved with mirrors or webhooks, and are restored as copies.
+
+        The saved bucket itself gets only files, and a bucket with a new name gets neither.
+        """
+        return [
+            desired.name
+            for state, desired in self._select_buckets()
+            if any(map(desired.document, restoring.SENDING_DOCUMENTS))
+            if not self.access.is_saved_bucket(state.bucket, self._find_finished(desired))
+        ]
+
+    def list_activated_copies(self) -> list[str]:
+        """Return the existing copies that already send to a saved mirror or webhook."""
+        return [
+            desired.name
+            for state, desired in self._select_buckets()
+            if (target := self._find_existing(desired))
+            if not self.access.is_saved_bucket(state.bucket, target)
+            if restoring.list_destinations(desired) & restoring.list_destinations(target)
+        ]
+
     def list_id_collisions(self) -> list[str]:
         """Return the cluster's access keys that would gain access by sharing a saved key's id."""
         buckets = (state.bucket for state, _ in self.list_new_buckets())
@@ -138,6 +160,11 @@ class RestoreRun:
         """Return the cluster's bucket with the same name and creation time, or None."""
         existing = self._cluster_buckets.get(bucket.name)
         return existing if existing and existing.created_ms == bucket.created_ms else None
+
+    def _find_finished(self, bucket: SavedBucket) -> SavedBucket | None:
+        """Like `_find_existing`, but return None if the bucket's restore is unfinished."""
+        existing = self._find_existing(bucket)
+        return None if existing and existing.document(restoring.RESTORING) else existing
 
     def _select_buckets(self) -> list[tuple[BucketState, SavedBucket]]:
         """Return (saved state, destination bucket) for each bucket to restore."""
@@ -293,6 +320,17 @@ class RestoreRun:
         if not target.document(restoring.RESTORING):
             if snapshot_ms > target.restored_ms:
                 self.client.send("finish", request)
+            if self.options.is_active and (
+                missing_labels := [
+                    _ACTIVE_LABELS[name]
+                    for name in restoring.ACTIVE_DOCUMENTS
+                    if desired.document(name) and not target.document(name)
+                ]
+            ):
+                warn(
+                    f"{desired.name} existed already, so --active does not start its saved "
+                    f"{render_names(missing_labels)}. Add them again if you need them."
+                )
             return
         documents = {
             name: text for name in restoring.ACTIVE_DOCUMENTS if (text := desired.document(name))

@@ -14,6 +14,7 @@ class RestoreOptions:
     new_name: str = ""
     overwrites: bool = False
     is_passive: bool = False
+    is_active: bool = False
     is_dry_run: bool = False
     keeps_public_access: bool = False
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from dynamo.features.backup.permissions.settings import with_settings
@@ -16,8 +17,10 @@ from dynamo.features.backup.rules.manifest import (
     from_saved_documents,
 )
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
+from dynamo.features.mirrors.rules.configuration import MirrorRule
 from dynamo.features.versioning.rules.file_versions import POSITION_META
 from dynamo.features.versioning.rules.import_order import Rank, rank_version
+from dynamo.features.webhooks.rules.notification import Notification
 from dynamo.kernel.model.formats.metadata import CLOCK_META, DATE_META
 from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.formats.settings import list_restored
@@ -30,6 +33,9 @@ RESTORING = "restoring"
 ACTIVE_DOCUMENTS = list_restored("after files")
 """Configuration applied only after all files are restored. Otherwise lifecycle rules would act on
 partial version histories, and webhooks would fire for every file."""
+
+SENDING_DOCUMENTS = (NOTIFICATION, REPLICATION)
+"""Configuration by which a bucket's changes leave the cluster."""
 
 
 class CurrentFile(NamedTuple):
@@ -126,6 +132,16 @@ def rename_bucket(bucket: SavedBucket, name: str) -> SavedBucket:
     )
 
 
+def list_destinations(bucket: SavedBucket) -> set[tuple[str, ...]]:
+    """Return the name of each webhook, and the remote and bucket of each enabled mirror."""
+    rules = Notification.decode(bucket.document(NOTIFICATION)).rules
+    mirrors = msgspec.json.decode(bucket.document(REPLICATION) or "[]", type=list[MirrorRule])
+    return {
+        *((rule.target,) for rule in rules),
+        *((mirror.remote, mirror.bucket) for mirror in mirrors if mirror.is_enabled),
+    }
+
+
 def missing_settings(saved: SavedBucket, existing: SavedBucket) -> list[str]:
     """Return the settings that the saved files require but the destination bucket lacks."""
     missing_names = [
@@ -147,6 +163,6 @@ def differing_settings(saved: SavedBucket, existing: SavedBucket) -> list[str]:
         old = saved.document(name)
         new = existing.document(name)
         # Webhook and mirror configuration includes start times, so compare only its presence.
-        if bool(old) != bool(new) if name in (NOTIFICATION, REPLICATION) else old != new:
+        if bool(old) != bool(new) if name in SENDING_DOCUMENTS else old != new:
             differing_names.append(name)
     return sorted(differing_names)
