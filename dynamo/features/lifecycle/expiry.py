@@ -5,6 +5,7 @@ This is safe against concurrent expirations and client writes:
 - A delete marker is ordered directly after the version that it hides. All nodes therefore write the
   same marker, and it never hides a newer version.
 - A removal targets one version (`Version.removal`). A concurrent lock or overwrite survives it.
+- Noncurrent versions stay while the current one is lost, because they may be the last intact ones.
 
 The process may be paused at any time, so each change follows a recent read of the rules and of the
 versions that justify it. For a noncurrent version, these are only a few of its successors.
@@ -29,6 +30,7 @@ from dynamo.features.lifecycle.rules import (
     is_upload_expired,
 )
 from dynamo.features.s3.multipart.outcome import UploadFinalizer
+from dynamo.features.versioning.intact_successors import has_intact_successor
 from dynamo.features.versioning.reader import VersionScan, read_version_records
 from dynamo.features.versioning.rules.file_versions import (
     FileVersion,
@@ -91,7 +93,10 @@ class FileExpirer:
         has_successor = False
         for file in await self._read_versions(bucket, key, [version_id], successors):
             action = review.review(file)
-            if file.id == version_id and has_successor and action == "delete":
+            is_due = file.id == version_id and has_successor and action == "delete"
+            if is_due and await has_intact_successor(
+                self.coordinator, bucket, key, version_id, file.version
+            ):
                 await self._apply_action(bucket, file, action, client_left)
             has_successor = has_successor or file.version.is_readable
 

@@ -9,6 +9,7 @@ the record keys of versions (`dynamo.kernel.model.formats.versions`).
     reader           finds the newest version, and those written by earlier attempts
     listing          paginated listings of all versions
     version_changes  metadata updates and permanent deletion; a client's is in `version_deletion`
+    intact_successors checks that an old version may be erased
     sibling_deletion deletes one sibling, and keeps the others
     old_formats      lists backdated versions in the order of their writes
     api, command     the REST routes, and `dynamo versions`

@@ -15,14 +15,12 @@ from dynamo.errors import (
     ResultReplaced,
     UnsupportedFeature,
 )
-from dynamo.features.versioning.reader import find_newest_readable
-from dynamo.features.versioning.rules.file_versions import max_null_stamp, versioning_of
-from dynamo.features.versioning.rules.old_versions import is_old_version
+from dynamo.features.versioning.intact_successors import has_intact_successor
+from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.version_changes import remove_version
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.client_disconnects import require_recent_read
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.coordinator.lost_files import find_lost
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions, WriteResult
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.conditions import Condition
@@ -132,13 +130,10 @@ class VersionDeletion:
 
     async def _require_old(self, version: Version | None) -> None:
         """Raise `PreconditionFailed` unless the file has a newer version. None is unreadable."""
-        replicas = self.coordinator.replicas
         bucket = await self.coordinator.find_bucket(self.bucket)
-        quorum = replicas.quorum_for(bucket, STRICT, "read")
-        newest, is_suspect = await find_newest_readable(replicas, bucket, quorum, self.key)
-        if not is_old_version(self.version_id, version, newest, max_null_stamp(bucket.properties)):
-            raise current_version_error()
-        if is_suspect and await find_lost(self.coordinator, self.bucket, [self.key], STRICT):
+        if not await has_intact_successor(
+            self.coordinator, bucket, self.key, self.version_id, version
+        ):
             raise current_version_error()
 
     async def _verify_deleted(self) -> None:

@@ -27,13 +27,31 @@ async def find_lost(
     names: dict[FileRef, str] = {}
 
     async def identify(name: str) -> None:
-        result = await coordinator.get(bucket_name, name, options=options)
-        key = record_key(name, result.version_id) if result.version_id else name
-        for newest in result.record.siblings()[:1]:
-            if newest.chunks:
-                content = content_id(newest.chunks)
-                names[FileRef(result.bucket.bucket_id, key.encode(), content)] = name
+        if (file := await _find_content(coordinator, bucket_name, name, options)) is not None:
+            names[file] = name
 
     with suppress(DynamoError):  # The listing itself has succeeded.
         await gather_in_batches(map(identify, suspects))
     return {names[file] for file in await coordinator.locator.select_lost(list(names))}
+
+
+async def is_lost(
+    coordinator: Coordinator, bucket_name: str, name: str, options: RequestOptions
+) -> bool:
+    """Like `find_lost` for one suspect, but raise the errors of its read."""
+    if coordinator.locator is None:
+        return False
+    file = await _find_content(coordinator, bucket_name, name, options)
+    return file is not None and bool(await coordinator.locator.select_lost([file]))
+
+
+async def _find_content(
+    coordinator: Coordinator, bucket_name: str, name: str, options: RequestOptions
+) -> FileRef | None:
+    """Return the content of a file's current version, or None if it has no chunks."""
+    result = await coordinator.get(bucket_name, name, options=options)
+    newest = next(iter(result.record.siblings()), None)
+    if newest is None or not newest.chunks:
+        return None
+    key = record_key(name, result.version_id) if result.version_id else name
+    return FileRef(result.bucket.bucket_id, key.encode(), content_id(newest.chunks))

@@ -7,6 +7,7 @@ import pytest
 
 from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
 from dynamo.sim.clients.http_client import request_bytes
+from dynamo.sim.world.world import World
 from tests.support.machine_fleet import MachineFleet
 
 BODY = bytes(range(251)) * (CHUNK_BYTES // 100)
@@ -85,6 +86,30 @@ def test_the_version_below_a_lost_one_is_not_old(corrupt_nodes, status):
     corrupt_chunks(fleet, fleet.world.names[:corrupt_nodes])
     path = f"/v1/buckets/b/versions/file?version={old['id']}&only_if_old=true"
     assert fleet.send(1, request_bytes(b"DELETE", path.encode(), [], b"")).status == status
+
+
+@pytest.mark.parametrize(("corrupt_nodes", "kept_count"), [(3, 2), (2, 1)])
+def test_expiry_keeps_the_version_below_a_lost_one_until_it_is_replaced(corrupt_nodes, kept_count):
+    def expire():
+        for name in fleet.world.names:
+            call(fleet, "POST /v1/background/lifecycle/hurry", machine=int(name[1:]))
+        fleet.world.run_for(5)
+        return call(fleet, "GET /v1/buckets/b/versions/file")["versions"]
+
+    settings = {"cluster": {"partitions": 8}, "lifecycle": {"day_seconds": 2}}
+    fleet = MachineFleet(1, 3, World(1, 3, settings=settings, chunk_bytes=CHUNK_BYTES))
+    fleet.form_cluster([1, 2, 3])
+    fleet.create_bucket(1, "b", conflicts="latest", quorum="strict")
+    call(fleet, "PUT /v1/buckets/b/settings", {"versioning": "on"})
+    fleet.put(1, "b/file", b"intact")
+    fleet.put(1, "b/file", BODY)
+    fleet.world.run_for(6)
+    corrupt_chunks(fleet, fleet.world.names[:corrupt_nodes])
+    call(fleet, "PUT /v1/buckets/b/settings", {"old_versions": {"days": 1}})
+    assert len(expire()) == kept_count
+    fleet.put(1, "b/file", b"again")
+    fleet.world.run_for(3)
+    assert len(expire()) == 1
 
 
 def test_a_listing_marks_no_file_that_has_an_intact_replica():

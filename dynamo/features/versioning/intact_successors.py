@@ -1,0 +1,27 @@
+"""The check that precedes every erasure of a version because it is old."""
+
+from __future__ import annotations
+
+from dynamo.features.versioning.reader import find_newest_readable
+from dynamo.features.versioning.rules.file_versions import max_null_stamp
+from dynamo.features.versioning.rules.old_versions import is_old_version
+from dynamo.kernel.coordinator.coordinator import Coordinator
+from dynamo.kernel.coordinator.lost_files import is_lost
+from dynamo.kernel.coordinator.requests import STRICT
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.record import Version
+
+
+async def has_intact_successor(
+    coordinator: Coordinator, bucket: Bucket, key: str, version_id: str, version: Version | None
+) -> bool:
+    """Return True if the file has a newer version or delete marker that is not known to be lost.
+
+    `version` is None if it cannot be read. No content is verified. Raises `QuorumNotMet`.
+    """
+    replicas = coordinator.replicas
+    quorum = replicas.quorum_for(bucket, STRICT, "read")
+    newest, is_suspect = await find_newest_readable(replicas, bucket, quorum, key)
+    if not is_old_version(version_id, version, newest, max_null_stamp(bucket.properties)):
+        return False
+    return not (is_suspect and await is_lost(coordinator, bucket.name, key, STRICT))
