@@ -88,3 +88,8 @@ def test_nginx_gets_host_names_or_their_addresses(store, monkeypatch, options, n
 @pytest.mark.parametrize(("program", "resolver"), [("haproxy", "192.0.2.53"), ("nginx", "a; b")])
 def test_a_wrong_resolver_is_rejected(store, program, resolver):
     assert run_command("connect", program, "--resolver", resolver, url=store.url).exit_code == 2
+
+
+def test_haproxy_sends_the_name_that_it_verifies_and_not_the_host_of_the_client():
+    config = haproxy.render_config(Upstreams([Upstream("n1", "192.0.2.1:8001", "")], "localhost"))
+    assert " verifyhost localhost sni str(localhost)\n" in config

@@ -103,7 +103,8 @@ _FAILURE_MESSAGES = {
 }
 
 _TLS = """\
-    default-server ssl verify required ca-file %(ca)s verifyhost %(name)s
+    # Without sni, HAProxy 3.3 would check the certificates against each client's Host header.
+    default-server ssl verify required ca-file %(ca)s verifyhost %(name)s sni str(%(name)s)
 """
 
 _RESOLVERS = """\
