@@ -37,8 +37,8 @@ setup(
         "werkzeug>=3.0.6,<4",
         "treq>=26.7,<27",
         "txaio>=23.6.1,<27",
-        # 1.7 has a wheel for all platforms, which fails on import.
-        "lmdb>=1.8.1,<4",
+        # 1.7 has a wheel for all platforms, which fails on import. 2.1.0 reports false corruption.
+        "lmdb>=1.8.1,!=2.1.0,<4",
         "msgspec>=0.19,<0.24",
         "httptools>=0.6.4,<0.10",
         # Others read for minutes on a short header.
