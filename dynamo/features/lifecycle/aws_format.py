@@ -237,8 +237,15 @@ def _read_expiration(
     """Parse `Days`, `Date` and `ExpiredObjectDeleteMarker`, of which at most one is set."""
     if expiration is None:
         return None, None, None
-    if len(expiration) != 1:
-        raise malformed_xml("Expiration has Days, a Date or ExpiredObjectDeleteMarker.")
+    if len(expiration) == 0:
+        raise malformed_xml(
+            "An Expiration is empty. Give it Days, Date or ExpiredObjectDeleteMarker, or omit it."
+        )
+    if len(expiration) > 1:
+        raise malformed_xml(
+            "An Expiration has several elements. Keep one of Days, Date and "
+            "ExpiredObjectDeleteMarker, and move the others to rules of their own."
+        )
     text = (expiration[0].text or "").strip()
     if expiration[0].tag == "Days":
         return _read_days(expiration, "Days", "Expiration"), None, None

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from xml.etree import ElementTree
+
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.features.lifecycle.aws_format import rules_from_json, rules_to_json
+from dynamo.errors import DynamoError
+from dynamo.features.lifecycle.aws_format import read_rules, rules_from_json, rules_to_json
 
 _prefixes = st.sampled_from(["", "logs/", " <&> ", "0"])
 _tag = {"Key": "class", "Value": ""}
@@ -41,3 +45,13 @@ def test_output_of_the_aws_cli_is_accepted_and_missing_ids_are_stable() -> None:
     rules = [rule, {**rule, "ID": "rule-1"}]
     document = {"TransitionDefaultMinimumObjectSize": "all_storage_classes_128K", "Rules": rules}
     assert rules_to_json(rules_from_json(document))["Rules"] == [{**rule, "ID": "rule-2"}, rules[1]]
+
+
+@pytest.mark.parametrize(
+    ("expiration", "says"),
+    [("", "is empty. Give it"), ("<Days>1</Days><Date>2031-01-01</Date>", "Keep one of")],
+)
+def test_an_expiration_needs_exactly_one_element(expiration, says) -> None:
+    rule = f"<Rule><Status>Enabled</Status><Filter/><Expiration>{expiration}</Expiration></Rule>"
+    with pytest.raises(DynamoError, match=says):
+        read_rules(ElementTree.fromstring(f"<Rules>{rule}</Rules>"), lambda: "id")
