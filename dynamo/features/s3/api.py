@@ -39,7 +39,7 @@ from dynamo.features.s3.operations import Handler, OperationTable, S3Operation
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.validation.headers import check_headers
 from dynamo.features.s3.validation.parameters import check_parameters
-from dynamo.features.versioning.origin_ids import resolve_version_id
+from dynamo.features.versioning.origin_ids import MISSING_ID, resolve_version_id
 from dynamo.http.browser_guard import PAGE_ORIGIN_HEADERS
 from dynamo.http.errors import HttpResponse, error_status
 from dynamo.http.keepalive_responses import respond_with_keepalive
@@ -246,6 +246,7 @@ class S3Api:
         version_id = await resolve_version_id(self._store.coordinator, call.bucket, call.key, text)
         if version_id != text:
             call.query = {**call.query, "versionId": version_id}
+            call.unknown_version_id = text if version_id == MISSING_ID else ""
             if self._gate is not None:
                 call.access.set_arguments(read_arguments(call))
 

@@ -52,6 +52,9 @@ class S3Call:
     host_bucket: str = ""
     """The bucket name in a virtual-hosted-style request, otherwise ""."""
 
+    unknown_version_id: str = ""
+    """The client's `versionId` if it has MinIO's form, and no version was copied from it."""
+
     method: str = attrs.field(init=False)
 
     fields: dict[bytes, bytes] = attrs.field(init=False)

@@ -59,7 +59,7 @@ async def delete_object(store: S3Store, call: S3Call) -> HttpResponse:
         deletion = await _DeleteOperation(
             store, call, call.key, call.version_id, precondition, bypass
         ).run()
-    headers = version_headers(deletion.marker_id or deletion.version_id)
+    headers = version_headers(call.unknown_version_id or deletion.marker_id or deletion.version_id)
     if deletion.marker_id:
         headers.append((b"X-Amz-Delete-Marker", b"true"))
     return HttpResponse(204, headers)

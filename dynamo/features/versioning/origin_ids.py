@@ -11,7 +11,7 @@ from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.formats.migration import ORIGIN_META
 from dynamo.kernel.model.formats.versions import ID_LENGTH, has_versions, version_id_of
 
-_MISSING_ID = "f" * ID_LENGTH
+MISSING_ID = "f" * ID_LENGTH
 """A valid id that no version has, because its timestamp is 0."""
 
 _MINIO_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -41,7 +41,7 @@ async def resolve_version_id(
                     unreadable_keys.append(entry[0])
         for raw_key in unreadable_keys:
             scan.require_readable(raw_key)
-        return _MISSING_ID
+        return MISSING_ID
 
     replicas = coordinator.replicas
     quorum = replicas.quorum_for(bucket, STRICT, "read")

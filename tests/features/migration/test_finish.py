@@ -440,6 +440,8 @@ def test_minio_s_version_ids_have_the_same_permissions_and_locks(locked):
     site.call("PUT /box/copy", x_amz_copy_source=f"box/a?versionId={first.id}")
     assert site.call("GET /box/copy").body == b"1"
     assert site.call(f"GET /box/copy?versionId={first.id}").error == (404, "NoSuchVersion")
+    answer_to_unknown = site.call(f"DELETE /box/copy?versionId={first.id}")
+    assert answer_to_unknown.headers["x-amz-version-id"] == first.id
     page = site.call(f"GET /box?versions&key-marker=a&version-id-marker={second.id}")
     assert page.texts("Version/Key") == ["a", "copy"]
     assert site.call(f"DELETE /box/a?versionId={first.id}").status == 403
