@@ -2,7 +2,8 @@
 
 They cause a warning, because a node's data or cluster may depend on the mistyped value. Only a new
 cluster rejects those that would weaken a secret or misplace data. Single quotes in the file mark a
-value as intentional.
+value as intentional. A comment in a variable is always rejected by a new node, unless its running
+cluster may share the value.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Any
 
 import yaml
 
+from dynamo.config import webhooks
 from dynamo.config.environment import SECRETS, find_overrides, is_taken_literally
 from dynamo.config.schema import Config, ConfigError
 from dynamo.config.validation import (
@@ -25,7 +27,7 @@ from dynamo.config.validation import (
     is_secret,
     is_text_setting,
 )
-from dynamo.config.variables import Template, as_template, expand_text, find_templates
+from dynamo.config.variables import VARIABLE, Template, as_template, expand_text, find_templates
 from dynamo.config.yaml_text import SettingLocation
 from dynamo.text.decoding import has_unexpanded_variable
 from dynamo.text.quantities import AmbiguousPoint, refuse_ambiguous_retention
@@ -44,6 +46,9 @@ _OPTIONAL_TYPOS = (
     (r"(?i)^(none|nil|null)$", "is read as literal text; for no value, omit the key"),
 )
 _VARIABLE_TYPOS = ((r"""^(["']).*\1$""", "has quotes, which become part of it; leave them out"),)
+
+_COMMENT = re.compile(r"^#\s|\s#")
+"""Environment files of systemd and Docker have comments only at the start of a line."""
 
 _RETENTIONS = (("limits", "deleted_bucket_grace"), ("events", "keep_seconds"))
 """The (section, key) of each retention setting, where a typo could delete data early."""
@@ -78,6 +83,28 @@ def find_suspicious_values(
             for value in location.values:
                 if problem := _find_scalar_typo(config, key, value):
                     yield ConfigError(key, problem)
+
+
+def find_comments(
+    config: Config, values: Mapping[Any, Any], environ: Mapping[str, str]
+) -> Iterator[ConfigError]:
+    """Yield an error for each setting that a variable has given a comment along with its value."""
+    variables = {
+        key: [name]
+        for name, key in find_overrides(environ).items()
+        if name != SECRETS and key != webhooks.SECTION  # These are YAML, which drops comments.
+    }
+    for key, text in find_templates(values):
+        if key not in config.verbatim:
+            variables.setdefault(key, []).extend(name for name, _ in VARIABLE.findall(text))
+    for key, names in variables.items():
+        if any(_COMMENT.search(environ.get(name, "")) for name in names):
+            yield ConfigError(
+                key,
+                "has a comment, which an environment file makes part of the value; move it to a "
+                "line of its own. If you mean the #, write the value in the configuration file, in "
+                "'single quotes'",
+            )
 
 
 def is_harmful_typo(typo: ConfigError) -> bool:

@@ -31,6 +31,7 @@ from dynamo.config.secret_files import (
 from dynamo.config.seed_inquiry import probe_seeds
 from dynamo.config.suspicious_values import (
     find_ambiguous_values,
+    find_comments,
     find_suspicious_values,
     is_harmful_typo,
 )
@@ -47,6 +48,9 @@ from dynamo.runtime.systemd_sandbox import explain_protection
 
 NO_FILE = os.devnull
 """The path that stands for a configuration taken entirely from the environment."""
+
+_SHARED_SECTIONS = ("cluster.", "bootstrap.", "events.")
+"""The sections whose values a new node may have to take from its running cluster."""
 
 
 def load(
@@ -65,10 +69,14 @@ def load(
             raise ConfigError("", "is empty; give at least listen.api and listen.cluster")
         config = read_secrets(resolve_config(values, environ, base, host_name))
         _require_writable_folder(config.node.data_dir)
-        typos = list(find_suspicious_values(config, values, keys, environ))
+        comments = list(find_comments(config, values, environ))
+        typos = [*comments, *find_suspicious_values(config, values, keys, environ)]
         ambiguities = list(find_ambiguous_values(config, values, environ))
         harmful_typo = next(filter(is_harmful_typo, typos), None)
         is_in_use = bool(typos) and _has_data_or_cluster(config)
+        for comment in comments:
+            if not (is_in_use if comment.key.startswith(_SHARED_SECTIONS) else _has_data(config)):
+                raise comment
         if harmful_typo and not is_in_use:
             raise harmful_typo
     except ConfigError as error:
@@ -119,9 +127,13 @@ def _verbatim_warning(config: Config, key: str) -> str:
 
 def _has_data_or_cluster(config: Config) -> bool:
     """Return True if the node has data, or joins a running cluster. This may probe the seeds."""
-    if exists(config.node.data_dir / "store", if_unknown=True):
-        return True
-    return probe_seeds(other_seeds(config), config.cluster.name).is_running
+    return _has_data(config) or probe_seeds(other_seeds(config), config.cluster.name).is_running
+
+
+def _has_data(config: Config) -> bool:
+    """Return True if the data directory has a store, or the list of the disks with the stores."""
+    folder = config.node.data_dir
+    return any(exists(folder / name, if_unknown=True) for name in ("store", "disks.json"))
 
 
 def _format_typo_warning(typo: ConfigError, is_in_use: bool) -> str:

@@ -7,6 +7,7 @@ import pytest
 from dynamo.config import ConfigError, load
 from dynamo.config.machine_check import check_twistd_paths
 from dynamo.config.seed_inquiry import SeedProbeResult
+from dynamo.features.disks import folders
 
 LISTEN = "listen:\n  api: 127.0.0.1:8001\n  cluster: 127.0.0.1:7001\n"
 
@@ -121,3 +122,40 @@ def test_a_path_that_twistd_cannot_use_is_rejected(tmp_path, option):
     check_twistd_paths({"nodaemon": True, option: str(tmp_path if option == "rundir" else "-")})
     with pytest.raises(ConfigError, match=f"^twistd: --{option}: .*/missing/x "):
         check_twistd_paths({"nodaemon": True, option: str(tmp_path / "missing/x")})
+
+
+def read_variables(folder, **environ):
+    (folder / "n.yaml").write_text(f'{LISTEN}node: {{data_dir: data, zone: "${{ZONE:-z}}"}}')
+    return load(folder / "n.yaml", host_name="host", environ=environ)
+
+
+@pytest.mark.parametrize(
+    "variable",
+    [
+        *("DYNAMO_NAME", "ZONE", "DYNAMO_NODE_DATA_DIR", "DYNAMO_NODE_DISKS", "DYNAMO_LOG_AUDIT"),
+        *("DYNAMO_CLUSTER_NAME", "DYNAMO_CLUSTER_SECRET", "DYNAMO_BOOTSTRAP_BUCKETS"),
+    ],
+)
+def test_a_new_node_refuses_a_comment_in_a_variable(tmp_path, variable):
+    with pytest.raises(ConfigError, match=f"{variable}.* has a comment.* a line of its own"):
+        read_variables(tmp_path, **{variable: "hunter2  # checked"})
+
+
+def test_a_joining_node_takes_a_comment_only_in_a_shared_value(tmp_path, monkeypatch):
+    monkeypatch.setattr(
+        "dynamo.config.yaml_file.probe_seeds", lambda *_: SeedProbeResult(is_running=True)
+    )
+    assert read_variables(tmp_path, DYNAMO_CLUSTER_NAME="c # x").cluster.name == "c # x"
+    with pytest.raises(ConfigError, match="has a comment"):
+        read_variables(tmp_path, DYNAMO_NAME="n1 # x")
+
+
+@pytest.mark.parametrize("entry", ["store", folders.LIST])
+def test_a_node_with_data_keeps_the_comment_in_its_name(tmp_path, entry):
+    (tmp_path / "data" / entry).mkdir(parents=True)
+    (tmp_path / "data/verbatim").touch()
+    config = read_variables(tmp_path, DYNAMO_NAME="n1  # checked")
+    assert config.node.name == "n1  # checked"
+    (warning,) = config.doubts
+    assert "has a comment" in warning
+    assert "move it" not in warning
