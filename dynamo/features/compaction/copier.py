@@ -9,13 +9,14 @@ leaves half-empty pages as they are.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TypeVar
 
 from dynamo.errors import Corrupt
 from dynamo.kernel.storage.disk.changed_rows import ChangedKeys
 from dynamo.kernel.storage.disk.engine import TABLES, Engine, View, Write
 from dynamo.kernel.storage.facts import INODE_KEY
+from dynamo.kernel.storage.records.set_aside import ASIDE, are_file_rows_intact
 from dynamo.kernel.storage.row_codec import (
     APART_FORMAT,
     BROKEN_FORMAT,
@@ -32,9 +33,12 @@ ROW_COST_BYTES = 512
 SYNC_BATCHES = 16
 """The copy is synced after this many batches, so that commits never wait for a long sync."""
 
-_SEALS = {
-    table: RowSeal(table, (ROW_FORMAT, APART_FORMAT, PACKED_FORMAT, BROKEN_FORMAT))
-    for table in ("records", "held", "bodies")
+_RECORD_FORMATS = (ROW_FORMAT, APART_FORMAT, PACKED_FORMAT, BROKEN_FORMAT)
+_CHECKS: dict[str, Callable[[Iterable[tuple[bytes, bytes]]], bool]] = {
+    **{
+        table: RowSeal(table, _RECORD_FORMATS).are_intact for table in ("records", "held", "bodies")
+    },
+    ASIDE: are_file_rows_intact,
 }
 """The tables whose rows are verified. A row may only be misread, and the copy would make that
 permanent. The rows of other tables can be derived again, or are kept by the other members."""
@@ -136,5 +140,5 @@ def _take_batch(rows: Iterator[Row]) -> list[Row]:
 
 def _verify_rows(table: str, rows: Iterable[tuple[bytes, bytes]]) -> None:
     # An empty value marks a range of long keys, and has no checksum.
-    if table in _SEALS and not _SEALS[table].are_intact(row for row in rows if row[1]):
+    if table in _CHECKS and not _CHECKS[table](row for row in rows if row[1]):
         raise Corrupt(f"A row of table {table} is corrupt.")

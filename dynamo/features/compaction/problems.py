@@ -106,10 +106,14 @@ class CompactionProblems:
                 f"is listed, create the file {self._store_dir / 'suspect'} and restart the node."
             )
             remedies.append(Remedy(text, "dynamo scrub"))
-        elif usage is not None and (setback.lacked_space or usage.spare_dir):
+        elif (
+            usage is not None
+            and setback.cause is not Cause.WRITES
+            and (setback.lacked_space or usage.spare_dir)
+        ):
             remedies.append(self._suggest_spare(usage))
-        has_failed = setback.cause is not Cause.UPLOADS
-        delay = "an hour" if has_failed else "a day"
+        has_failed = not setback.gave_way
+        delay = "a day" if setback.cause is Cause.UPLOADS else "an hour"
         retry = Remedy(
             f"The node tries again within {delay}, or at once if you hurry the task `compaction`."
         )

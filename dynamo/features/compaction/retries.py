@@ -28,8 +28,16 @@ class GaveWay(StorageFull):
         super().__init__("Uploads needed the space of its copy.")
 
 
+class FellBehind(DynamoError):
+    """A copy was abandoned, because its last step would have blocked commits for too long."""
+
+    def __init__(self) -> None:
+        super().__init__("Writes arrived faster than its copy could follow them.")
+
+
 class Cause(Enum):
     UPLOADS = auto()
+    WRITES = auto()
     NO_SPACE = auto()
     CORRUPTION = auto()
     OTHER = auto()
@@ -51,6 +59,10 @@ class Setback:
     @property
     def lacked_space(self) -> bool:
         return self.cause in (Cause.UPLOADS, Cause.NO_SPACE)
+
+    @property
+    def gave_way(self) -> bool:
+        return self.cause in (Cause.UPLOADS, Cause.WRITES)
 
     def is_retry_due(self, usage: Usage, now: float, *, is_away: bool) -> bool:
         if usage.spare_dir not in ("", self.spare_dir):
@@ -75,6 +87,8 @@ def record_setback(
 def _classify(error: DynamoError) -> Cause:
     if isinstance(error, GaveWay):
         return Cause.UPLOADS
+    if isinstance(error, FellBehind):
+        return Cause.WRITES
     if isinstance(error, StorageFull):
         return Cause.NO_SPACE
     return Cause.CORRUPTION if isinstance(error, Corrupt) else Cause.OTHER

@@ -12,7 +12,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.errors import StorageFault
 from dynamo.features.compaction.copier import RowCopier
-from dynamo.features.compaction.retries import GaveWay
+from dynamo.features.compaction.retries import FellBehind, GaveWay
 from dynamo.features.compaction.rules import Route, must_give_way
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.background.task import Task
@@ -21,6 +21,9 @@ from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 FINAL_ROWS_MAX = 500
 CATCH_UP_STEPS_MAX = 20
 """The last step delays commits. Up to this many steps before it reduce it to `FINAL_ROWS_MAX`."""
+
+BEHIND_ROWS_MAX = 2000
+"""If more rows than this remain after those steps, the copy gives way to the writes."""
 
 SPACE_CHECK_S = 0.05
 """How often an optional copy checks during a pause whether uploads need its space."""
@@ -73,9 +76,11 @@ class CopyRun:
             await in_reader(copier.step)
         for _ in range(CATCH_UP_STEPS_MAX):
             if await self._between_commits(copier.collect_changes) <= FINAL_ROWS_MAX:
-                break
+                return True
             await self._check_space()
             await in_reader(copier.step)
+        if await self._between_commits(copier.collect_changes) > BEHIND_ROWS_MAX:
+            raise FellBehind
         return True
 
     def _is_interrupted(self) -> bool:

@@ -9,7 +9,7 @@ import attrs
 from twisted.internet.task import deferLater
 
 from dynamo.errors import DynamoError, StorageFull
-from dynamo.features.compaction.retries import Cause, Setback, record_setback
+from dynamo.features.compaction.retries import Setback, record_setback
 from dynamo.features.compaction.rules import (
     GAIN_BYTES_MIN,
     CompactionPolicy,
@@ -185,7 +185,7 @@ class StoreCompactor(Task):
         previous = self.setback
         spare_dir = "" if self.usage is None else self.usage.spare_dir
         setback = self.setback = record_setback(previous, error, self._clock.seconds(), spare_dir)
-        if setback.cause is Cause.UPLOADS:
+        if setback.gave_way:
             log.info("The compaction of the database was abandoned. {why}", why=setback.message)
         elif previous is None or previous.message != setback.message or self.is_hurried():
             log.warn("The compaction of the database has failed. {why}", why=setback.message)

@@ -3,6 +3,8 @@
 import errno
 import os
 import shutil
+import subprocess
+import sys
 from contextlib import closing, suppress
 from itertools import count
 from random import Random
@@ -13,9 +15,12 @@ import pytest
 from dynamo.errors import Corrupt, Overloaded, StorageFault, StorageFull
 from dynamo.features.compaction import copier as copier_module
 from dynamo.features.compaction.copier import RowCopier
+from dynamo.kernel.model.record import make_draft
 from dynamo.kernel.storage.directory.identity import detect_copied_directory
 from dynamo.kernel.storage.disk import changed_rows, lmdb_copy
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
+from dynamo.kernel.storage.disk.lmdb_file import LmdbFileParser
+from dynamo.kernel.storage.records.set_aside import SetAsideFile, add_file
 from tests.support.compaction import (
     STORE_FILES,
     compact,
@@ -24,6 +29,7 @@ from tests.support.compaction import (
     read_directory,
     write,
 )
+from tests.support.releases import ROOT
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -199,6 +205,28 @@ def test_a_row_that_may_be_misread_is_not_copied(engine, store):
     assert_refused(engine, store, Corrupt, "table bodies is corrupt")
     write(engine, {("bodies", b"004"): None})
     compact(engine)
+
+
+def test_a_set_aside_file_that_may_be_misread_is_not_copied(engine, store):
+    version = make_draft(write=b"", size=4, etag="", body=b"sole")
+    engine.commit([lambda txn: add_file(txn, SetAsideFile(bytes(8), b"key", version))])
+    engine.commit([lambda txn: txn.put("aside", b"t", b"The totals can be derived again.")])
+    compact(engine)
+    ((row, value),) = ((k, v) for k, v in engine.view().scan("aside", b"") if k.startswith(b"f"))
+    engine.commit([lambda txn: txn.put("aside", row, value.replace(b"sole", b"sale"))])
+    assert_refused(engine, store, Corrupt, "table aside is corrupt")
+
+
+def test_the_environment_does_not_choose_the_format_of_new_files(store):
+    script = (
+        "import sys, pathlib; from dynamo.kernel.storage.disk.lmdb import LmdbEngine\n"
+        "from tests.support.compaction import compact\n"
+        "compact(LmdbEngine(pathlib.Path(sys.argv[1])))"
+    )
+    environ = {**os.environ, "LMDB_DEFAULT_LIB_VERSION": "1"}
+    subprocess.run([sys.executable, "-c", script, store], env=environ, check=True, cwd=ROOT)
+    with closing(LmdbFileParser(str(store / "data.mdb"))) as parser:
+        assert not parser.is_foreign
 
 
 def test_a_key_that_is_out_of_order_drops_no_row(engine, store):

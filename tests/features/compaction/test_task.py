@@ -343,3 +343,18 @@ def test_a_finished_copy_in_the_spare_directory_is_named(store, monkeypatch, mes
     assert [folders[0] in message for message in messages] == [True]
     folders.clear()
     store.cluster.until(lambda: not store.problems(), "the note ends", 6)
+
+
+def test_a_copy_that_cannot_catch_up_gives_way_and_is_repeated(store, monkeypatch):
+    collect_changes = copier.RowCopier.collect_changes
+    store.leave_free_pages("n1")
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            copier.RowCopier, "collect_changes", lambda self: collect_changes(self) + 10**5
+        )
+        store.cluster.pass_time(35)
+        assert store.count_compactions() == [0, 0, 0]
+        (problem,) = store.problems()
+        assert (problem["code"], problem["severity"]) == ("compaction_blocked", "note")
+    store.cluster.pass_time(90)
+    assert store.count_compactions() == [1, 0, 0]

@@ -35,7 +35,13 @@ from dynamo.kernel.storage.disk.files import (
 )
 from dynamo.kernel.storage.disk.lmdb_file import LmdbFileParser, raise_commit_number
 from dynamo.kernel.storage.disk.lmdb_locations import FileLocations
-from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, OpenFile, open_file, open_tables
+from dynamo.kernel.storage.disk.lmdb_opening import (
+    DATA_FILE,
+    OpenFile,
+    choose_format,
+    open_file,
+    open_tables,
+)
 from dynamo.kernel.storage.disk.lmdb_pages import TREE_HEADER
 from dynamo.kernel.storage.disk.optional_copies import lock_copy
 
@@ -108,6 +114,7 @@ class LmdbCopy:
                 mode=0o600,
                 lock=False,
                 sync=False,
+                **choose_format(str(self._folder)),
             )
             self._dbs = open_tables(self._env)
             copy_permissions(self._home_stat, self._file)

@@ -110,7 +110,21 @@ def _open_lmdb(folder: str, map_bytes: int) -> Any:
         max_spare_txns=16,
         # Access is random, so readahead would waste I/O.
         readahead=False,
+        **choose_format(folder),
     )
+
+
+def choose_format(folder: str) -> dict[str, int]:
+    """Return the arguments of `lmdb.open` that give a new file the format of `lmdb_pages`.
+
+    An environment variable can make LMDB 1.0 the default. An existing file keeps its format.
+    """
+    if not os.environ.get("LMDB_DEFAULT_LIB_VERSION") or lmdb.version()[0] == 0:
+        return {}
+    with suppress(FileNotFoundError):
+        if os.stat(os.path.join(folder, DATA_FILE)).st_size:
+            return {}
+    return {"lib_version": 0}
 
 
 def _can_map(size: int) -> bool:

@@ -131,6 +131,11 @@ def keep_versions(
             add_file(txn, SetAsideFile(bucket_id, key, full_version, purged_name=purged_name))
 
 
+def are_file_rows_intact(rows: Iterable[tuple[bytes, bytes]]) -> bool:
+    """Verify the checksums of those rows that hold versions. The others follow from these."""
+    return FILE_ROW.are_intact(row for row in rows if row[0].startswith(_FILE))
+
+
 def add_file(txn: Transaction, file: SetAsideFile) -> None:
     digest = blake2b(msgspec.msgpack.encode(file), digest_size=_HASH_BYTES).digest()
     row = _FILE + file.bucket_id + file.key[:KEY_BYTES] + b"\0" + digest
