@@ -97,7 +97,7 @@ class FileExpirer:
             if is_due and await has_intact_successor(
                 self.coordinator, bucket, key, version_id, file.version
             ):
-                await self._apply_action(bucket, file, action, client_left)
+                await self._apply_action(bucket, file, "delete", client_left)
             has_successor = has_successor or file.version.is_readable
 
     async def _apply_action(

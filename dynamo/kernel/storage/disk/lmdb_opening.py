@@ -114,7 +114,7 @@ def _open_lmdb(folder: str, map_bytes: int) -> Any:
     )
 
 
-def choose_format(folder: str) -> dict[str, int]:
+def choose_format(folder: str) -> dict[str, Any]:
     """Return the arguments of `lmdb.open` that give a new file the format of `lmdb_pages`.
 
     An environment variable can make LMDB 1.0 the default. An existing file keeps its format.
