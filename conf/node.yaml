@@ -36,7 +36,7 @@ listen:                    # host:port where this node listens; put IPv6 in quot
 access: null               # open: anyone who can reach a client port has full access
                            # keys: clients need an access key (docs/guides/access-control.md)
                            # null: keys if other machines can reach one of these ports, or if the
-                           # cluster requires keys when this node joins; else open
+                           # cluster requires keys when this node joins; else open, but not to proxies
 
 advertise:                 # set these if others reach this node at another address than `listen`,
                            # for example behind NAT, or if `listen` is 0.0.0.0

@@ -149,7 +149,8 @@ class Config(Settings, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The access mode: "open" disables authentication, and "keys" requires an access key.
 
     With None, keys are required if other machines can reach the node (`is_exposed`), or if its
-    cluster required them when it joined (`dynamo.config.inherited_access`).
+    cluster required them when it joined (`dynamo.config.inherited_access`). Otherwise the node is
+    open, but refuses forwarded requests.
     """
 
     proxies: Local[Proxies] = Proxies()

@@ -12,6 +12,7 @@
     admission_limit how many of the queued requests may run at once
     request         request and response API (`response_channel`, `chunked_response`)
     forwarded       identifies the client and the public origin behind a proxy
+    shared_caches   the headers that keep a private file out of a proxy's cache
     error_handlers  convert exceptions to the response formats in `errors`, or a `link_page`
 
 Each API declares `routes` with a `route_description`. `connections`, `fair_queue`, `spool` and

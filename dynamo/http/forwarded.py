@@ -26,10 +26,17 @@ HOPS_MAX = 32
 BUFFERED_S_MAX = 24 * 3600
 """The longest delay that is believed. It is enough for 5 GiB at 0.5 Mbit/s."""
 
-PROXY_HEADERS = frozenset((b"forwarded", b"via", b"x-forwarded-for", b"x-real-ip"))
+PROXY_HEADERS = frozenset(
+    (
+        *(b"forwarded", b"via", b"x-forwarded-for", b"x-forwarded-host", b"x-forwarded-proto"),
+        *(b"x-forwarded-port", b"x-forwarded-scheme", b"x-forwarded-server", b"x-real-ip"),
+        *(b"x-client-ip", b"true-client-ip", b"cf-connecting-ip", b"cdn-loop"),
+    )
+)
 """Headers which show that a request was forwarded, whether or not its proxy is trusted."""
 
 _AGE = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,3})?)(m?)s")
+_PLAIN_HTTP = re.compile(rb'\bproto="?http\b', re.IGNORECASE)
 _WITH_PORT = re.compile(r"\[(.+)\](?::[0-9]+)?|([0-9.]+):[0-9]+")
 
 
@@ -49,6 +56,13 @@ class RequestSource(msgspec.Struct, frozen=True):
     buffered_s: float = 0.0
     """The time between the request's arrival at the nearest trusted proxy and its forwarding."""
 
+    is_proxy: bool = False
+    """True if `address` has forwarded the request, and its client's address is missing or cannot be
+    believed. Any client can claim this, so it must only ever take permissions away."""
+
+    is_reported_insecure: bool = False
+    """True if such a proxy says that its client has not used TLS."""
+
 
 class TrustedProxies:
     """The addresses and networks whose `X-Forwarded-*` headers are believed."""
@@ -58,13 +72,19 @@ class TrustedProxies:
 
     def find_source(self, peer: str, is_tls: bool, fields: Mapping[bytes, bytes]) -> RequestSource:
         """Return the source of a request with the headers `fields` on a connection from `peer`."""
+        is_forwarded = not PROXY_HEADERS.isdisjoint(fields)
         host = fields.get(b"host", b"").decode("latin-1")
         schemes = _split_entries(fields, b"x-forwarded-proto")
         if not self._is_trusted(_parse_address(peer)):
             # Anybody may ask for https URLs. That grants nothing, and makes them work behind a
             # proxy that is not listed.
-            return RequestSource(peer, is_tls, _format_origin(is_tls or "https" in schemes, host))
-        chain = _split_entries(fields, b"x-forwarded-for") or [peer]
+            origin = _format_origin(is_tls or "https" in schemes, host)
+            is_plain = "http" in schemes or bool(_PLAIN_HTTP.search(fields.get(b"forwarded", b"")))
+            return RequestSource(
+                peer, is_tls, origin, is_proxy=is_forwarded, is_reported_insecure=is_plain
+            )
+        reported_chain = _split_entries(fields, b"x-forwarded-for")
+        chain = reported_chain or [peer]
         chain[-1], _, age = chain[-1].partition("%age=")
         address, hops = self._find_client_in_chain(chain)
         scheme = _outermost_trusted_entry(schemes, hops)
@@ -74,7 +94,10 @@ class TrustedProxies:
         is_rewritten = public_host not in ("", host.lower(), host.lower().rpartition(":")[0])
         if is_rewritten and is_valid_host(public_host.encode("latin-1")):
             host = public_host
-        return RequestSource(address, is_secure, _format_origin(is_secure, host), _parse_age(age))
+        # The outermost trusted proxy may have reported no client, or an unlisted proxy.
+        is_proxy = is_forwarded and hops != len(reported_chain)
+        origin = _format_origin(is_secure, host)
+        return RequestSource(address, is_secure, origin, _parse_age(age), is_proxy)
 
     def _find_client_in_chain(self, chain: list[str]) -> tuple[str, int]:
         """Return the client's address, and its position in `chain`, counted from the right.

@@ -32,6 +32,7 @@ from dynamo.http.request_body import BufferedBody, StreamingBody, incomplete_bod
 from dynamo.http.request_head import RequestHead
 from dynamo.http.response_channel import FRESH_S, ResponseChannel
 from dynamo.http.route_description import UNDESCRIBED, RouteDescription
+from dynamo.http.shared_caches import add_private_headers
 from dynamo.runtime.timeline import CLIENT, RequestTimeline, begin_transfer, track_wait
 from dynamo.text.setting_changes import ChangeWarning, SettingChange
 
@@ -161,8 +162,8 @@ class Request(WebRequest):
     """Response headers to send in addition to the handler's."""
 
     private_headers: tuple[tuple[bytes, bytes], ...] = ()
-    """Response headers that the gate adds for a client with credentials. A `Cache-Control` among
-    the handler's headers replaces theirs."""
+    """Response headers for a response that is not public. A `Cache-Control` among the handler's
+    headers replaces theirs."""
 
     foreground: bool = False
     """True if this request's latency is used to throttle background work. Handlers set it before
@@ -218,6 +219,11 @@ class Request(WebRequest):
         """True if the Authorization header holds an AWS signature."""
         return self.head.fields.get(b"authorization", b"").startswith(b"AWS")
 
+    @property
+    def is_forwarded(self) -> bool:
+        """True if the headers show a proxy, whether or not it is trusted."""
+        return not PROXY_HEADERS.isdisjoint(self._received_fields)
+
     @cached_property
     def source(self) -> RequestSource:
         """The client's address and the public origin, also behind a proxy."""
@@ -231,7 +237,7 @@ class Request(WebRequest):
 
     def is_local(self) -> bool:
         """Return True if the client is on this machine. That of a forwarded request never is."""
-        return self._is_loopback() and PROXY_HEADERS.isdisjoint(self._received_fields)
+        return self._is_loopback() and not self.is_forwarded
 
     def _is_loopback(self) -> bool:
         host = getattr(self.client, "host", "")
@@ -324,10 +330,10 @@ class Request(WebRequest):
         if self.foreground and type(self.body) is BufferedBody and site.foreground is not None:
             now = site.reactor.seconds()
             site.foreground(now, now - self.queued_at)
-        private_headers = self.private_headers
-        if private_headers and b"Cache-Control" in dict(headers):
-            private_headers = tuple(h for h in private_headers if h[0] != b"Cache-Control")
-        lines = [*map(b": ".join, (*headers, *self.extra_headers, *private_headers))]
+        all_headers = (*headers, *self.extra_headers)
+        if self.private_headers:
+            all_headers = add_private_headers(all_headers, self.private_headers)
+        lines = [*map(b": ".join, all_headers)]
         if not self.channel.decide_keep_alive():
             lines.append(b"Connection: close")
         return site.status_line(status) + b"\r\n".join([*lines, b"\r\n"])

@@ -34,20 +34,20 @@ clients that half-close immediately. Routes that store files use a stricter limi
 
 PEER_ROUTES = "/peer/"
 
-HEALTH_PATHS = frozenset(
-    (
-        b"/healthz",
-        b"/readyz",
-        b"/metrics",
-        b"/v1/problems",
-        b"/v1/cluster/health",
-        b"/peer/hello",
-        b"/peer/state",
-    )
-) | {
+MINIO_HEALTH_PATHS = frozenset(
     b"/minio/health/" + check + slash
     for check in (b"live", b"ready", b"cluster", b"cluster/read")
     for slash in (b"", b"/")
+)
+
+HEALTH_PATHS = MINIO_HEALTH_PATHS | {
+    b"/healthz",
+    b"/readyz",
+    b"/metrics",
+    b"/v1/problems",
+    b"/v1/cluster/health",
+    b"/peer/hello",
+    b"/peer/state",
 }
 """Health and monitoring paths, served even when the node is out of memory or connections."""
 

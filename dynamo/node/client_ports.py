@@ -8,11 +8,13 @@ from typing import Any
 
 from dynamo.config import Address, Config
 from dynamo.config.client_certificates import issue_chain
+from dynamo.features.access.proxies import OpenNodeGuard
 from dynamo.features.access.rest_cors import RestCorsPolicy
+from dynamo.features.access.service import AccessControl
 from dynamo.features.s3.error_responses import describe_api_port_error, describe_error
 from dynamo.features.secret_rotation.member import MemberSecrets
 from dynamo.features.website.hosts import WebsiteHostResolver
-from dynamo.http.browser_guard import Guard, make_rest_guard, make_s3_guard
+from dynamo.http.browser_guard import Guard, find_subdomain, make_rest_guard, make_s3_guard
 from dynamo.http.certificates import (
     ReloadingCertificate,
     SelfIssuedCertificate,
@@ -22,6 +24,8 @@ from dynamo.http.client_ports import ClientPorts
 from dynamo.http.forwarded import TrustedProxies
 from dynamo.http.gate import Gate, NoAdminGate
 from dynamo.http.optional_tls import OptionalTlsFactory
+from dynamo.http.request_head import RequestHead
+from dynamo.http.router import MINIO_HEALTH_PATHS
 from dynamo.http.routes import ApiRoutes
 from dynamo.http.site import Site
 from dynamo.http.tls import TlsAcceptor
@@ -32,19 +36,20 @@ from dynamo.kernel.assembly.kernel import Kernel
 def build_client_ports(
     kernel: Kernel,
     certificate: ReloadingCertificate | SelfIssuedCertificate | None,
-    gate: Gate | None,
+    access: AccessControl,
     apps: Sequence[ApiRoutes],
     s3: ApiRoutes | None,
     trusted_proxies: Sequence[str],
     inherited_access: Gate | None,
 ) -> ClientPorts:
-    """Build the ports without opening them. `gate` is None without access control, and `s3` without
-    an S3 port. `inherited_access` guards a new node that may yet have to require keys."""
+    """Build the ports without opening them. `s3` is None without an S3 port. `inherited_access`
+    guards a new node that may yet have to require keys."""
+    gate: Gate | None = access.gate
     settings = kernel.settings
     make_site = kernel.limits.build_client_site
     reactor = kernel.env.reactor
     listen = settings.listen
-    (api_guard, s3_guard) = _build_guards(kernel)
+    api_guard, s3_guard = _build_guards(kernel, access)
     sites: list[tuple[Address, Site]] = []
     node = settings.node.host
     describe_api_error = partial(describe_api_port_error, node=node if gate is None else "")
@@ -80,8 +85,8 @@ def build_client_ports(
     return ClientPorts(reactor, sites, make_factory)
 
 
-def _build_guards(kernel: Kernel) -> tuple[Guard, Guard]:
-    """Return the guards that reject cross-site requests on the API and S3 ports."""
+def _build_guards(kernel: Kernel, access: AccessControl) -> tuple[Guard, Guard]:
+    """Return the guards of the API and S3 ports against other sites and unexpected proxies."""
     settings = kernel.settings
     listen = settings.listen
     advertise = settings.advertise
@@ -89,9 +94,27 @@ def _build_guards(kernel: Kernel) -> tuple[Guard, Guard]:
     api_ports = {f":{port.port}" for port in (listen.api, listen.admin, advertise.api) if port}
     s3_ports = {f":{port.port}" for port in (listen.s3, advertise.s3) if port}
     websites = site_hosts(kernel)
-    return make_rest_guard(names, s3_ports - api_ports), make_s3_guard(
-        names, api_ports - s3_ports, websites.is_custom_domain
+    api_guard = make_rest_guard(names, s3_ports - api_ports)
+    s3_guard = make_s3_guard(names, api_ports - s3_ports, websites.is_custom_domain)
+    if not access.refuses_proxies:
+        return api_guard, s3_guard
+    return (
+        OpenNodeGuard(api_guard, _is_api_health_check, access.proxy_problems),
+        OpenNodeGuard(s3_guard, partial(_is_s3_health_check, websites), access.proxy_problems),
     )
+
+
+def _is_api_health_check(head: RequestHead) -> bool:
+    return head.path in (b"/healthz", b"/readyz")
+
+
+def _is_s3_health_check(websites: WebsiteHostResolver, head: RequestHead) -> bool:
+    """Return True for one of MinIO's health checks, unless the path could name a file."""
+    is_signed = b"authorization" in head.fields or b"Signature=" in head.query
+    if head.path not in MINIO_HEALTH_PATHS or head.method not in (b"GET", b"HEAD") or is_signed:
+        return False
+    host_bucket = find_subdomain(head.fields.get(b"host", b""), websites.names)
+    return not (host_bucket or websites.is_custom_domain(head))
 
 
 def site_hosts(kernel: Kernel) -> WebsiteHostResolver:

@@ -229,6 +229,7 @@ class FeatureServices:
             self.aside,
             self.erasure_coding.status,
             self.access.policy_problems,
+            self.access.proxy_problems,
             *self.startup_sources,
             self.secret,
             self.settings,

@@ -106,7 +106,7 @@ class Node(Service):
         self.client_ports = build_client_ports(
             kernel,
             certificate,
-            features.access.gate,
+            features.access,
             apps,
             s3,
             self.config.http.trusted_proxies,

@@ -19,6 +19,7 @@ from dynamo.errors import MissingChunks, PreconditionFailed, QuorumNotMet, Unrea
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, ResponseSpec, documented
+from dynamo.http.shared_caches import FOR_ONE_REQUEST
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.hosts import host_of, hosts_of
@@ -168,7 +169,7 @@ async def serve_version(
     Return None if the response was streamed. Raise `PreconditionFailed`, `RangeNotSatisfiable`, or
     `ObjectReplaced` if the version was replaced before anything was sent.
     """
-    _unmark_if_public(request, read_result, version)
+    _mark_for_caches(request, read_result, version, overrides)
     etag = f'"{overrides.etag or version.etag}"'
     stored_headers = overrides.stored_headers
     last_modified = http_date(date_ms_of(version) // 1000)
@@ -240,12 +241,16 @@ async def stream_body(
         raise QuorumNotMet("read", 0, 1, "the data read does not match the declared length")
 
 
-def _unmark_if_public(request: Request, read_result: ReadResult, version: Version) -> None:
-    """Keep a public file public. A browser also sends its remembered password for that."""
-    if request.private_headers and permissions_of(request).is_public(
+def _mark_for_caches(
+    request: Request, read_result: ReadResult, version: Version, overrides: ResponseOverrides
+) -> None:
+    """Let shared caches keep only public files, for which a browser may send a password too."""
+    if overrides.customer_key is None and permissions_of(request).is_public(
         read_result.bucket, read_result.key, version
     ):
         request.private_headers = ()
+    elif not request.private_headers:
+        request.private_headers = FOR_ONE_REQUEST
 
 
 def _check_preconditions(request: Request, etag: str, dates: DateValidator) -> bool:

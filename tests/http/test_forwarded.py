@@ -56,7 +56,9 @@ def test_without_headers_a_trusted_proxy_is_the_client():
 
 
 def test_a_proxy_that_is_not_listed_can_only_upgrade_urls():
-    assert find(CLIENT, Proto="https") == RequestSource(CLIENT, False, "https://store:8443")
+    expected = RequestSource(CLIENT, False, "https://store:8443", is_proxy=True)
+    assert find(CLIENT, Proto="https") == expected
+    assert find(CLIENT, is_tls=True, Proto="http").is_reported_insecure
     assert find(CLIENT, is_tls=True, Proto="http").origin == "https://store:8443"
 
 

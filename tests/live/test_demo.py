@@ -16,6 +16,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
+from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
@@ -260,6 +261,10 @@ def test_demo_survives_a_node_failure_without_errors(tmp_path: Path, start: Star
     process = start(options, REAL, start_new_session=True, preexec_fn=take_terminal, **ends)
     terminal.wait_for("Press k to kill one of them")
     terminal.wait_for(r"[1-9]\d* files? written and read each second, \S*0 failed")
+    url = f"http://127.0.0.1:{options[-1]}/v1/buckets"
+    through_forwarded_port = Request(url, headers={"X-Forwarded-For": "192.0.2.7"})
+    with build_opener(ProxyHandler({})).open(through_forwarded_port, timeout=WAIT_S) as response:
+        assert response.status == 200
     os.write(terminal.main, b"k")
     terminal.wait_for("n3 was killed")
     terminal.wait_for(r"[1-9]\d* hints are stored for it on")

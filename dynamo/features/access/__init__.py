@@ -7,6 +7,7 @@ and grants are stored in the kernel's replicated bucket table.
     credentials       authenticates a request
     gate              checks the permission that a route declares
     private_responses marks responses for caches and browsers
+    proxies           refuses forwarded requests on a node that is open by default
     permissions       the permission checks available to handlers
     enforced_access   describes each of those checks as an operation
     authorizer        decides an operation, if need be with the file's ACL and tags

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from dynamo.features.access.anonymous_access_cache import AnonymousAccessCache
 from dynamo.features.access.credentials import Credentials, Principal
 from dynamo.features.access.permissions import object_permissions
+from dynamo.features.access.proxies import ProxyProblemSource
 from dynamo.features.access.rules.decision import decide, policy_of
 from dynamo.features.access.rules.operation import AccessOperation
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -27,6 +28,7 @@ class AuthorizationSources:
     credentials: Credentials
     buckets: BucketTable
     coordinator: Coordinator
+    proxy_problems: ProxyProblemSource
     anonymous_access: AnonymousAccessCache = attrs.field(factory=AnonymousAccessCache)
 
     async def find_file(

@@ -27,6 +27,7 @@ from dynamo.features.access.presigning import presign_as
 from dynamo.features.access.refusals import (
     denial_error,
     explain_refused_creation,
+    explain_unlisted_proxy,
     temporary_credentials_error,
 )
 from dynamo.features.access.request_values import LazyClientContext
@@ -88,6 +89,7 @@ class EnforcedRequestAccess(RequestAccess):
         self._request_ref = weakref.ref(request)
         self._context = LazyClientContext(self._request_ref, request.head.fields, client)
         self._s3_action = s3_action
+        self._may_be_proxy = request.is_forwarded and request.source.is_proxy
         self.kind = client.kind
         self.key_id = client.key_id or ""
         if client.session is not None:
@@ -199,6 +201,7 @@ class EnforcedRequestAccess(RequestAccess):
             scope=scope,
             arguments=arguments or self.arguments,
             context=self._context,
+            may_be_proxy=self._may_be_proxy,
             now=self._state.credentials.wall_clock() - self.client.delay_s,
             stored=permissions,
         )
@@ -234,7 +237,9 @@ class EnforcedRequestAccess(RequestAccess):
     def enforce_explicit_deny(self, action: str, bucket: str) -> None:
         operation = self._build_operation(action, self._state.buckets.get(bucket))
         if self._authorizer.is_explicitly_denied(operation):
-            raise denial_error(self.client, f"use s3:{action} on this bucket")
+            raise explain_unlisted_proxy(self._authorizer, operation) or denial_error(
+                self.client, f"use s3:{action} on this bucket"
+            )
 
     def confirm(self) -> None:
         self._enforcer.confirm(self._request)
@@ -266,11 +271,14 @@ class EnforcedRequestAccess(RequestAccess):
             self.require("read", bucket, key, object_permissions(version))
 
     def is_public(self, bucket: Bucket, key: str, version: Version) -> bool:
+        if self.client is NOBODY and self._context.parsed is None:
+            return True  # The read was allowed without a look at the client.
         properties = bucket.properties
         if not (properties.public or version.notes or properties.document(POLICY)):
             return False  # Spare most reads a second decision.
         anonymous = EnforcedRequestAccess(self._state, NOBODY, self._request)
         anonymous.set_arguments(self.arguments)
+        anonymous._may_be_proxy = True  # A cache is one.
         return anonymous.is_allowed("read", bucket.name, key, object_permissions(version))
 
     async def require_readable(self, bucket: str, key: str, version_id: str = "") -> None:
@@ -368,7 +376,9 @@ class EnforcedRequestAccess(RequestAccess):
         if not decide_list_buckets(
             self._table, listing, self._state.buckets.live.values()
         ).is_allowed:
-            raise denial_error(self.client, "list buckets")
+            raise explain_unlisted_proxy(self._authorizer, listing) or denial_error(
+                self.client, "list buckets"
+            )
 
     def can_see_bucket(self, bucket: Bucket) -> bool:
         return self._authorizer.is_allowed(self._build_operation("SeeBucket", bucket))

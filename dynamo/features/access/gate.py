@@ -14,6 +14,7 @@ from dynamo.features.access.credentials import NOBODY, Credentials, Principal, S
 from dynamo.features.access.enforced_access import EnforcedRequestAccess
 from dynamo.features.access.key_limits import enforce_key_limits
 from dynamo.features.access.private_responses import mark_private
+from dynamo.features.access.proxies import ProxyProblemSource
 from dynamo.features.access.refusals import denial_error
 from dynamo.features.access.request_values import read_rest_arguments
 from dynamo.features.access.rules.action_names import ACTION_CLASSES
@@ -42,10 +43,13 @@ class AccessGate:
     """Fraction of the node's connections and memory that one access key may use."""
 
     coordinator: Coordinator
+    proxy_problems: ProxyProblemSource
     state: AuthorizationSources = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.state = AuthorizationSources(self.credentials, self.buckets, self.coordinator)
+        self.state = AuthorizationSources(
+            self.credentials, self.buckets, self.coordinator, self.proxy_problems
+        )
 
     def check(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
         permission = request.description.needs
@@ -79,7 +83,9 @@ class AccessGate:
         """
         if self.view.check_missed_metadata():
             await self.view.require_metadata()
-        self.authenticate(request, host_bucket, s3_action).require_usable_key()
+        access = self.authenticate(request, host_bucket, s3_action)
+        mark_private(request, access.client, is_s3=True)
+        access.require_usable_key()
 
     def authenticate(
         self, request: Request, host_bucket: str | None = None, s3_action: str = ""

@@ -1,28 +1,36 @@
-"""Keeps responses that needed an Authorization header from shared caches and other origins."""
+"""Keeps responses that needed credentials from shared caches and other origins."""
 
 from __future__ import annotations
 
 from dynamo.features.access.credentials import NOBODY, Principal
 from dynamo.features.access.rules.signature_v4 import ClientSignature
 from dynamo.http.request import Request
+from dynamo.http.shared_caches import FOR_ONE_REQUEST, FOR_SAME_AUTHORIZATION, Headers
 from dynamo.text.cache_control import DEFAULT_CACHE_CONTROL
 
-_NO_SHARED_CACHE = ((b"Cache-Control", DEFAULT_CACHE_CONTROL.encode()),)
+_PRIVATE = ((b"Cache-Control", DEFAULT_CACHE_CONTROL.encode()),)
 
 _NO_EMBEDDING = (
-    *_NO_SHARED_CACHE,
+    *_PRIVATE,
     (b"Cross-Origin-Resource-Policy", b"same-origin"),
     (b"X-Frame-Options", b"SAMEORIGIN"),
 )
 """For Basic authentication, which a browser repeats by itself, also for another site's page."""
 
 
-def mark_private(request: Request, client: Principal) -> None:
-    """Mark the response to a request on the API port, unless it is anonymous or presigned."""
-    signature = client.signature
-    if client is NOBODY or (isinstance(signature, ClientSignature) and signature.is_link):
+def mark_private(request: Request, client: Principal, *, is_s3: bool = False) -> None:
+    """Mark the response to a request, unless it is anonymous.
+
+    S3 clients would take a default `Cache-Control` for the file's own, so they get none.
+    """
+    if client is NOBODY:
         return
-    if request.head.fields[b"authorization"][:5].lower() == b"basic":
-        request.private_headers = _NO_EMBEDDING
-    else:
-        request.private_headers = _NO_SHARED_CACHE
+    signature = client.signature
+    is_link = isinstance(signature, ClientSignature) and signature.is_link
+    headers: Headers = ()
+    if not (is_link or is_s3):
+        is_basic = request.head.fields[b"authorization"][:5].lower() == b"basic"
+        headers = _NO_EMBEDDING if is_basic else _PRIVATE
+    if request.method in (b"GET", b"HEAD"):
+        headers += FOR_ONE_REQUEST if is_link else FOR_SAME_AUTHORIZATION
+    request.private_headers = headers

@@ -59,8 +59,28 @@ def explain_session_limit(client: Principal, operation: AccessOperation) -> Acce
     return None
 
 
+def explain_unlisted_proxy(
+    authorizer: Authorizer, operation: AccessOperation
+) -> AccessDenied | None:
+    """Return the error for a refused operation that its proxy itself may perform, or None."""
+    if not operation.may_be_proxy:
+        return None
+    if not authorizer.is_allowed(replace(operation, may_be_proxy=False)):
+        return None
+    authorizer.sources.proxy_problems.unlisted_proxy = operation.context().address or ""
+    return AccessDenied(
+        "access_denied",
+        "A policy depends on the client's address or its use of TLS, but this request came through "
+        "a proxy that the node does not trust to report them. If it is the store's own proxy, add "
+        "its address to `http.trusted_proxies` on each node, and let it set X-Forwarded-For. "
+        "Otherwise connect directly.",
+    )
+
+
 def explain_refusal(authorizer: Authorizer, operation: AccessOperation) -> AccessDenied:
     """Return the error for an operation that `authorizer` has refused."""
+    if (error := explain_unlisted_proxy(authorizer, operation)) is not None:
+        return error
     activity = describe_action(operation.action)
     if class_of(operation.action) == "list" and operation.key:
         path = f"{operation.bucket.name}/{operation.key}"
@@ -76,6 +96,8 @@ def explain_refusal(authorizer: Authorizer, operation: AccessOperation) -> Acces
 
 def explain_refused_creation(authorizer: Authorizer, creation: AccessOperation) -> AccessDenied:
     """Return the error for a client that may not create a bucket."""
+    if (error := explain_unlisted_proxy(authorizer, creation)) is not None:
+        return error
     permission = AN_ACCESS_KEY
     if lacks_only_permission(authorizer.table, creation):
         permission = "s3:CreateBucket in the key's policy, or a key made with `--create-buckets`"

@@ -54,6 +54,7 @@ def _read_context(
     return ClientContext(
         address=source.address or None,
         is_secure=source.is_secure,
+        is_reported_insecure=source.is_reported_insecure,
         tls_version=_find_tls_version(request) if source.is_secure else None,
         referer=decode_value(fields.get(b"referer")),
         user_agent=decode_value(fields.get(b"user-agent")),

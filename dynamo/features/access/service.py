@@ -16,6 +16,7 @@ from dynamo.features.access.links_api import LinksApi
 from dynamo.features.access.openapi import CredentialSchemes
 from dynamo.features.access.policies_api import PoliciesApi
 from dynamo.features.access.policy_problems import PolicyProblemSource
+from dynamo.features.access.proxies import ProxyProblemSource
 from dynamo.features.access.setup import AccessBootstrapTask
 from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.features.key_usage.recorder import KeyUseRecorder
@@ -38,6 +39,11 @@ class AccessControl:
             config.access is None
             and config.is_exposed
             and not kernel.storage.node_state.predates_access_keys
+        )
+        self.refuses_proxies = config.access is None and not config.is_exposed
+        """True if the node is open only because other machines cannot reach it."""
+        self.proxy_problems = ProxyProblemSource(
+            config.node.host, self.refuses_proxies and bool(config.http.trusted_proxies)
         )
         self.keys = AccessKeyManager(coordinator.buckets, sealing, kernel.env.random_bytes)
         self.setup = AccessBootstrapTask(
@@ -62,7 +68,12 @@ class AccessControl:
             usage=KeyUseRecorder(kernel, requires_keys=self.requires_keys),
         )
         gate = AccessGate(
-            self.credentials, kernel.storage.buckets, view, config.limits.key_share, coordinator
+            self.credentials,
+            kernel.storage.buckets,
+            view,
+            config.limits.key_share,
+            coordinator,
+            self.proxy_problems,
         )
         self.gate = gate if self.requires_keys else None
 

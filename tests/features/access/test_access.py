@@ -16,6 +16,7 @@ from dynamo.features.access.credentials import Credentials
 from dynamo.features.access.gate import AccessGate
 from dynamo.features.access.keys import AccessKeyManager, NewKey, NoSuchKey
 from dynamo.features.access.keys_api import KeysApi
+from dynamo.features.access.proxies import ProxyProblemSource
 from dynamo.features.access.rules.entries import Right, RightName
 from dynamo.features.access.rules.signature_v4 import presign_query
 from dynamo.features.encryption.sealing_keys import SealingKeyring
@@ -351,6 +352,7 @@ class Node:
             Alone(),  # type: ignore[arg-type]
             key_share=0.5,
             coordinator=NoFiles(),  # type: ignore[arg-type]
+            proxy_problems=ProxyProblemSource("n1"),
         )
         for name in ("b", "else"):
             self.run(self.buckets.create_or_update(name, BucketProperties(), change=False))

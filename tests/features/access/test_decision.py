@@ -23,7 +23,12 @@ from dynamo.features.access.rules.identity_policy import (
     list_policy_warnings,
     validate_policy,
 )
-from dynamo.features.access.rules.operation import AccessOperation, Arguments, ObjectPermissions
+from dynamo.features.access.rules.operation import (
+    AccessOperation,
+    Arguments,
+    ClientContext,
+    ObjectPermissions,
+)
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
@@ -374,3 +379,54 @@ def test_an_unknown_action_is_an_error_for_every_client(action):
     for table, client, bucket in product(tables, clients, (box(ALL), MISSING)):
         with pytest.raises(ValueError, match="is not an action"):
             decide(table, operation(action, bucket, **client))
+
+
+def forwarded(**context):
+    peer = ClientContext(address="10.0.0.1", is_secure=True, tls_version="1.3", **context)
+    return {"context": lambda: peer, "may_be_proxy": True}
+
+
+@pytest.mark.parametrize(
+    ("condition", "context", "is_allowed"),
+    [
+        ({"IpAddress": {"aws:SourceIp": "10.0.0.1"}}, {}, False),
+        ({"NotIpAddress": {"aws:SourceIp": "10.0.0.1"}}, {}, False),
+        ({"Null": {"aws:SourceIp": "false"}}, {}, False),
+        ({"NumericGreaterThan": {"s3:TlsVersion": "1.2"}}, {}, False),
+        ({"Bool": {"aws:SecureTransport": "true"}}, {"is_reported_insecure": True}, False),
+        ({"Bool": {"aws:SecureTransport": "true"}}, {}, True),
+        ({"StringEquals": {"aws:Referer": "a"}}, {"referer": "a"}, True),
+    ],
+)
+def test_a_condition_must_hold_for_a_proxy_and_for_its_client(condition, context, is_allowed):
+    statement = allow("GetObject", "*", Condition=condition)
+    for table, bucket in (app(statement), box()), (app(), box(statement)):
+        assert may(table, "GetObject", bucket, **forwarded(**context)) == is_allowed
+
+
+@pytest.mark.parametrize("operator", ["IpAddress", "NotIpAddress"])
+def test_a_deny_for_a_proxy_or_its_client_is_explicit(operator):
+    statement = deny("*", "*", Condition={operator: {"aws:SourceIp": "10.0.0.1"}})
+    assert decide(app(statement), operation("GetObject", **forwarded())).is_explicit_deny
+
+
+def test_the_upload_of_a_key_that_the_policy_allows_by_name_belongs_to_the_bucket_owner():
+    def find_owner(*statements):
+        return owner_of_upload(app(), operation("PutObject", box(*statements), "a"))
+
+    def allow_all(operator, key, value):
+        return allow("PutObject", "box/*", Condition={operator: {key: value}})
+
+    for_all, name = allow("PutObject", "box/*"), {"AWS": "app"}
+    assert find_owner(allow("PutObject", "box/*", Principal=name)) == ""
+    assert find_owner(allow_all("StringEquals", "aws:username", "app")) == ""
+    assert owner_of_upload(app(), operation("PutObject", box(for_all), "a", None)) == ""
+    for other in (
+        allow("PutObject", "box/b", Principal=name),
+        allow("PutObject", "box/*", NotPrincipal={"AWS": "other"}),
+        deny("PutObject", "box/*", Principal=name),
+        allow_all("StringLike", "aws:username", "*"),
+        allow_all("StringEquals", "aws:PrincipalType", "User"),
+    ):
+        assert find_owner(for_all, other) == "app"
+    assert find_owner() == "app"

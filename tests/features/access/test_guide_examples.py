@@ -132,13 +132,13 @@ def test_the_admin_and_an_owner_lift_the_restriction_from_outside(store: Store) 
         assert store.request_statuses("GET photos/cat.jpg", store.app, OUTSIDE) == ALLOWED
 
 
-def test_the_clients_of_an_untrusted_balancer_have_its_address() -> None:
+def test_the_clients_of_an_untrusted_balancer_are_in_no_network() -> None:
     store = Store(trusted_proxies=())
     ((line, policy),) = COMMAND.findall(read_block("A bucket for one network", "sh"))
     store.succeed(line, policy)
     assert store.request_statuses("GET photos/cat.jpg", store.app, INSIDE) == DENIED
     store.succeed(line, policy.replace("192.0.2.0/24", "127.0.0.0/24"))
-    assert store.request_statuses("GET photos/cat.jpg", store.app, OUTSIDE) == ALLOWED
+    assert store.request_statuses("GET photos/cat.jpg", store.app, OUTSIDE) == DENIED
 
 
 def test_a_public_folder_opens_nothing_else(store: Store) -> None:

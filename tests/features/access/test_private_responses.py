@@ -16,6 +16,7 @@ BASIC = "basic " + base64.b64encode(OWNER.replace(".", ":").encode()).decode()
 UNMARKED = (None, None, None)
 PRIVATE = (DEFAULT_CACHE_CONTROL, None, None)
 NOT_EMBEDDED = (DEFAULT_CACHE_CONTROL, "same-origin", "SAMEORIGIN")
+NOT_STORED = ("no-store", "no-store", "0")
 
 
 @pytest.fixture(scope="module")
@@ -48,7 +49,7 @@ def test_a_file_keeps_its_own_cache_control_but_cannot_be_embedded(store):
         assert marks(answer) == ("max-age=5", *NOT_EMBEDDED[1:])
 
 
-def test_links_public_files_and_s3_are_not_marked_despite_a_remembered_password(store):
+def test_links_public_files_and_s3_get_no_default_despite_a_remembered_password(store):
     statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
     policy = {"Statement": [statement | {"Resource": "arn:aws:s3:::mixed/open/*"}]}
     store.s3("PUT", "/mixed", token=OWNER)
@@ -73,3 +74,50 @@ def test_a_program_that_sends_the_default_back_does_not_store_it(store):
         assert store.rest("POST", "/v1/buckets/box/copy/copied", source, token=OWNER).status == 200
         for key in ("rest", "s3", "copied"):
             assert (store.stored(key).body, marks(store.stored(key))) == (b"x", UNMARKED)
+
+
+def cache_marks(answer):
+    assert answer.status in (200, 206, 304)
+    names = ("vary", "cdn-cache-control", "surrogate-control", "x-accel-expires")
+    return tuple(map(answer.headers.get, names))
+
+
+@pytest.mark.parametrize("method", ["GET", "HEAD"])
+@pytest.mark.parametrize("headers", [{}, {"Range": "bytes=1-"}, {"If_None_Match": "*"}])
+def test_no_shared_cache_keeps_a_private_file_whatever_its_cache_control(store, method, headers):
+    store.s3("PUT", "/box/long", b"xy", OWNER, Cache_Control="public, s-maxage=60")
+    answers = [
+        (store.visit(method, f"{FILES}/long", Authorization=BEARER, **headers), "Authorization"),
+        (store.s3(method, "/box/long", token=OWNER, **headers), "Authorization"),
+    ]
+    if method == "GET":
+        answers.append((store.visit(method, store.link("long"), **headers), "*"))
+    for answer, vary in answers:
+        assert cache_marks(answer) == (vary, *NOT_STORED)
+        assert answer.headers["cache-control"] == "public, s-maxage=60"
+
+
+def test_a_client_cannot_ask_for_a_private_file_to_be_cached(store):
+    answer = store.s3("GET", "/box/a?response-cache-control=public", token=OWNER)
+    assert cache_marks(answer) == ("Authorization", *NOT_STORED)
+
+
+def test_a_file_for_one_network_is_not_cached_but_a_public_one_is(store):
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
+    conditions = {
+        "inside": {"IpAddress": {"aws:SourceIp": "127.0.0.0/24"}},
+        "most": {"NotIpAddress": {"aws:SourceIp": "192.0.2.0/24"}},
+    }
+    statements = [
+        statement | {"Resource": f"arn:aws:s3:::office/{key}", "Condition": condition}
+        for key, condition in conditions.items()
+    ]
+    store.s3("PUT", "/office", token=OWNER)
+    store.s3("PUT", "/office?policy", json.dumps({"Statement": statements}).encode(), OWNER)
+    for key in conditions:
+        store.s3("PUT", f"/office/{key}", b"x", OWNER)
+    for answer in store.ask("GET", "/office/inside"), store.visit("GET", "/file/office/inside"):
+        assert cache_marks(answer) == ("*", *NOT_STORED)
+    for path in "/office/most", "/public/a":
+        for answer in store.ask("GET", path), store.s3("GET", path, token=OWNER):
+            assert cache_marks(answer) == (None,) * 4

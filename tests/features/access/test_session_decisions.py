@@ -14,7 +14,16 @@ from dynamo.features.access.rules.session_limits import is_denied_everything
 from dynamo.features.access.rules.statements import PolicyRequest
 from dynamo.text.keys import role_arn
 from tests.features.access.policies import allow, deny
-from tests.features.access.test_decision import ALL, OTHER, app, box, may, operation, text
+from tests.features.access.test_decision import (
+    ALL,
+    OTHER,
+    app,
+    box,
+    forwarded,
+    may,
+    operation,
+    text,
+)
 
 ISSUER = "idp.test:8443"
 OWNER = app(grant="owner")
@@ -267,3 +276,10 @@ def test_the_groups_of_the_token_stand_only_for_their_own_key():
 )
 def test_a_deny_of_the_own_group_covers_all_unless_that_is_one_known_group(holder):
     assert not may_read(holder, "other/a", ALL, deny("*", "box/${jwt:groups}/*"))
+
+
+def test_a_proxy_does_not_open_a_session_policy():
+    holder = session(allow("*", "*", **where("IpAddress", "aws:SourceIp", "10.0.0.1")))
+    for may_be_proxy in (False, True):
+        request = {**forwarded(), "may_be_proxy": may_be_proxy, "session": holder}
+        assert may(OWNER, "GetObject", **request) != may_be_proxy

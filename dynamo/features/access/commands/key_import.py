@@ -214,7 +214,7 @@ def import_key(client: NodeClient, key: ExportedKey, existing_key: Json | None) 
     if "aws:sourceip" in policy_text or "aws:securetransport" in policy_text:
         report.warnings.append(
             "aws:SourceIp and aws:SecureTransport describe the connection to the node. "
-            "X-Forwarded headers of a proxy do not count."
+            "X-Forwarded headers count only from `http.trusted_proxies`."
         )
     if existing_key is not None and (grants := ", ".join(describe_grants(existing_key))):
         # An imported key may have grants in place of its policies, and they may be wider.

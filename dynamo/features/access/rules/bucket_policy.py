@@ -299,7 +299,11 @@ def _parse_principal(text: str) -> str:
         return account
     key_id = user.removeprefix("user/")
     if key_id == user or "/" in key_id or account not in ("", key_id):
-        raise PolicyError(f"The Principal {text!r} names no access key of this store.")
+        name = key_id.rpartition("/")[2] if key_id != user else ""
+        raise PolicyError(
+            f"The Principal {text!r} names no access key, because this store has no accounts, "
+            f"groups or paths. Write {_USER_ARN}:user/{name or 'ID'}, with the ID of the key."
+        )
     return key_id
 
 

@@ -57,6 +57,12 @@ class BucketRules:
         return self.policy is not None and self.policy.is_public
 
     @property
+    def policy_for_guests(self) -> Policy | None:
+        """The bucket policy, unless the public access block keeps it from allowing anything."""
+        is_blocked = self.block.restrict_public_buckets and self.has_public_policy
+        return None if is_blocked else self.policy
+
+    @property
     def is_public(self) -> bool:
         """True if the bucket policy or an effective bucket ACL grants public access."""
         acl_applies = self.has_acls and not self.block.ignore_public_acls

@@ -3,9 +3,12 @@
 A `Deny` in the key's policy or in the bucket policy wins. Otherwise one of these must allow the
 operation: a grant, the key's policy, the bucket policy, the property `public`, or an ACL.
 
-A key that is allowed by a grant or by its own policy acts for the bucket owner, who owns its
-uploads. A client that only the bucket policy or an ACL allows owns its uploads, as on AWS, and the
-bucket owner can delete but not read them. `BucketOwnerEnforced` turns this and all ACLs off.
+A key that is allowed by a grant, by its own policy, or by name in the bucket policy acts for the
+bucket owner, who owns its uploads. Any other key owns its uploads, like another account on AWS, and
+the bucket owner can delete but not read them. `BucketOwnerEnforced` turns this and all ACLs off.
+
+A request from an unlisted proxy must be allowed both for the proxy and for a client without an
+address. The first decision keeps a client from evading a `Deny` by posing as a proxy.
 
 Temporary credentials get the decision for their parent key, unless `session_limits` denies more.
 """
@@ -25,7 +28,12 @@ from dynamo.features.access.rules.condition_values import find_session_aliases, 
 from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.access.rules.identity_policy import SILENT, PolicyResult, evaluate_key_policy
 from dynamo.features.access.rules.minio_rules import FORCE_DELETE
-from dynamo.features.access.rules.operation import AccessOperation, Arguments, VerifiedSession
+from dynamo.features.access.rules.operation import (
+    AccessOperation,
+    Arguments,
+    ClientContext,
+    VerifiedSession,
+)
 from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS, S3ActionPermissions
 from dynamo.features.access.rules.session_limits import evaluate_session, outlasts_session
 from dynamo.features.access.rules.statements import PolicyRequest, Statement
@@ -73,6 +81,8 @@ def decide(table: AccessTable, operation: AccessOperation) -> Decision:
         raise ValueError(f"{operation.action!r} is not an action that can be authorized.")
     if operation.is_admin and operation.action in _ADMIN_ACTIONS:
         return _BY_ADMIN
+    if operation.may_be_proxy:
+        return _select_strictest(decide(table, each) for each in _split_by_sender(operation))
     session = operation.session
     if session is not None and outlasts_session(operation):
         return Decision(False, "the rule that temporary credentials cannot share access")
@@ -97,12 +107,30 @@ def decide_list_buckets(
     decision = decide(table, replace(operation, bucket=Bucket("")))
     if decision.is_allowed or not has_minio_policy(table, operation.key_id):
         return decision
-    if not _is_within_session(operation):
+    if not all(map(_is_within_session, _split_by_sender(operation))):
         return decision
     decisions = (
         decide(table, replace(operation, action="SeeBucket", bucket=bucket)) for bucket in buckets
     )
     return next((visibility for visibility in decisions if visibility.is_allowed), decision)
+
+
+def _split_by_sender(operation: AccessOperation) -> list[AccessOperation]:
+    """Return the operation as its peer's own and, if that may be a proxy, as its client's."""
+    if not operation.may_be_proxy:
+        return [operation]
+    of_peer = replace(operation, may_be_proxy=False)
+    return [of_peer, replace(of_peer, context=partial(_describe_client_of_proxy, operation))]
+
+
+def _describe_client_of_proxy(operation: AccessOperation) -> ClientContext:
+    context = operation.context()
+    is_secure = context.is_secure and not context.is_reported_insecure
+    return replace(context, address=None, is_secure=is_secure, tls_version=None)
+
+
+def _select_strictest(decisions: Iterable[Decision]) -> Decision:
+    return max(decisions, key=lambda decision: (not decision.is_allowed, decision.is_explicit_deny))
 
 
 def _decide_with_session_policy(
@@ -199,7 +227,7 @@ def _decide_for_guest(
     """Authorize by bucket policy, public access or ACL, for a client that has no grant."""
     action = ACTIONS[operation.action]
     is_restricted = rules.block.restrict_public_buckets
-    policy = None if is_restricted and rules.has_public_policy else rules.policy
+    policy = rules.policy_for_guests
     if has_minio_policy(table, operation.key_id):
         # In MinIO, public access is for anonymous clients only.
         if policy is None:
@@ -390,7 +418,8 @@ def is_guest_writer(table: AccessTable, bucket: Bucket, key_id: str | None, key:
 def owner_of_upload(table: AccessTable, upload: AccessOperation) -> str | None:
     """Return the ID of the access key that will own an upload, or None for the bucket owner.
 
-    "" means an anonymous client: the bucket owner owns the upload, but the client may set its ACL.
+    "" means that the bucket owner owns the upload, but the client may set its ACL and tags. That
+    applies to anonymous clients, and to keys that the bucket policy allows by name.
     """
     bucket = upload.bucket
     key_id = upload.key_id
@@ -398,7 +427,16 @@ def owner_of_upload(table: AccessTable, upload: AccessOperation) -> str | None:
         return None
     if has_minio_policy(table, key_id) or _evaluate_key_policy(table, upload).verdict == "allow":
         return None
-    return key_id or ""
+    return "" if key_id is None or _is_allowed_by_name(upload, key_id) else key_id
+
+
+def _is_allowed_by_name(operation: AccessOperation, key_id: str) -> bool:
+    policy = rules_of(operation.bucket).policy_for_guests
+    request = _policy_request(operation)
+    return policy is not None and any(
+        statement.effect == "allow" and statement.names_key(key_id) and statement.applies(request)
+        for statement in policy.statements
+    )
 
 
 def _evaluate_key_policy(table: AccessTable, operation: AccessOperation) -> PolicyResult:

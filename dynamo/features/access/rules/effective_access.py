@@ -136,9 +136,8 @@ class _AccessQuery:
 
     def evaluate(self, activity: str) -> PrefixPermission:
         actions = ACTIVITIES[activity].actions
-        owner_actions = UPLOAD_ACTIONS if self.key_id is None else _OBJECT_ACTIONS
-        if owner_actions.isdisjoint(actions) or not self._can_own_uploads():
-            owner_actions = frozenset()
+        is_about_files = not (_OBJECT_ACTIONS | UPLOAD_ACTIONS).isdisjoint(actions)
+        owner_actions = self._list_actions_on_own_uploads() if is_about_files else frozenset()
         permissions = {
             action: self._evaluate_action(action, can_own_file=action in owner_actions)
             for action in actions
@@ -194,12 +193,13 @@ class _AccessQuery:
     ) -> Decision:
         return decide(self.table, replace(operation, stored=stored))
 
-    def _can_own_uploads(self) -> bool:
-        """Return True if the client may upload by the bucket's policy or ACL alone."""
+    def _list_actions_on_own_uploads(self) -> frozenset[str]:
+        """Return what the client gains if it may upload by the bucket's policy or ACL alone."""
         best_upload, _ = self.make_case("PutObject", is_best=True)
         worst_upload, _ = self.make_case("PutObject", is_best=False)
-        return (
-            decide(AccessTable(), best_upload).is_allowed
-            and decide(self.table, best_upload).is_allowed
-            and owner_of_upload(self.table, worst_upload) is not None
-        )
+        if not all(decide(table, best_upload).is_allowed for table in (AccessTable(), self.table)):
+            return frozenset()
+        owner = owner_of_upload(self.table, worst_upload)
+        if owner is None:
+            return frozenset()
+        return _OBJECT_ACTIONS if owner else UPLOAD_ACTIONS

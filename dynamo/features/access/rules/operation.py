@@ -52,6 +52,9 @@ class ClientContext(msgspec.Struct, frozen=True, kw_only=True):
 
     address: str | None = None
     is_secure: bool | None = None
+    is_reported_insecure: bool = False
+    """True if a proxy, trusted or not, says that its client has not used TLS."""
+
     tls_version: str | None = None
     referer: str | None = None
     user_agent: str | None = None
@@ -142,6 +145,9 @@ class AccessOperation(msgspec.Struct, frozen=True, kw_only=True):
     arguments: Arguments = NO_ARGUMENTS
     context: Callable[[], ClientContext] = ClientContext
     """Always returns the same value. It is computed on demand, because few policies test it."""
+
+    may_be_proxy: bool = False
+    """True if `context` may describe the connection of a proxy instead of its client's."""
 
     now: float
     """The time of the request, in seconds since the epoch."""

@@ -13,7 +13,11 @@ from typing import Literal, Protocol
 
 import attrs
 
-from dynamo.features.access.rules.condition_keys import SESSION_ARN, depends_on_object
+from dynamo.features.access.rules.condition_keys import (
+    KEYS_OF_CLIENTS,
+    SESSION_ARN,
+    depends_on_object,
+)
 from dynamo.features.access.rules.patterns import (
     Values,
     fill_variables,
@@ -143,6 +147,13 @@ class Statement:
         if key_id is None:
             return self.principals.selects(EVERYBODY in principals and not self.names_all_keys)
         return self.principals.selects(EVERYBODY in principals or key_id in principals)
+
+    def names_key(self, key_id: str) -> bool:
+        """Return True if a key is a principal by name, or a condition admits only named keys."""
+        return (key_id in self.principals.items and not self.principals.is_negated) or any(
+            condition.key in KEYS_OF_CLIENTS and condition.restricts_clients
+            for condition in self.conditions
+        )
 
     def has_action(self, action: str) -> bool:
         name = action.lower()

@@ -106,6 +106,12 @@ def _print_balancer_config(session: Session, program: str, resolver: str) -> Non
         "`advertise.names`.",
         err=True,
     )
+    if response.json().get("access") == "open":
+        click.echo(
+            "Also set `access: keys`, and give each client a key. A node on loopback refuses the "
+            "balancer's requests until `access` is set.",
+            err=True,
+        )
 
 
 def _resolve_names_if_local(upstreams: Upstreams) -> Upstreams:

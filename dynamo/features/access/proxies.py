@@ -1,0 +1,71 @@
+"""Keeps a proxy from publishing a node that is open only because it listens on loopback.
+
+`dynamo doctor` reports the proxies whose requests a node has refused since it started.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+import attrs
+
+from dynamo.errors import AccessDenied
+from dynamo.http.browser_guard import Guard
+from dynamo.http.forwarded import PROXY_HEADERS
+from dynamo.http.request_head import RequestHead
+from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+
+_SET_ACCESS = (
+    Remedy(
+        "Give each client a key, set `access: keys` on each node, and restart it.",
+        "dynamo key make NAME",
+    ),
+    Remedy("Or set `access: open` if every client of the proxy may read and delete all files."),
+)
+_LIST_PROXY = Remedy(
+    "If that address is the store's own proxy, add it to `http.trusted_proxies` on each node, and "
+    "let it set X-Forwarded-For. Never list a client: any client can send the headers of a proxy."
+)
+
+
+@attrs.define(eq=False, repr=False)
+class ProxyProblemSource:
+    """Implements `ProblemSource`. Its problems are notes, because any client can cause them."""
+
+    node: str
+
+    has_refused_proxy: bool = False
+    """True if the node refuses forwarded requests, and has had one or lists a trusted proxy."""
+
+    unlisted_proxy: str = ""
+    """The last proxy whose client was refused something that a policy allows the proxy itself."""
+
+    def problems(self) -> Iterator[Problem]:
+        if self.has_refused_proxy:
+            says = f"{self.node} refuses requests through a proxy, because `access` is not set."
+            means = "Clients of the proxy get status 403. They would otherwise need no key."
+            yield Problem("proxy_refused", "note", self.node, says, means, _SET_ACCESS)
+        if self.unlisted_proxy:
+            says = f"{self.node} has refused a request that {self.unlisted_proxy} forwarded."
+            means = "A policy tests the client's address or TLS, which that proxy cannot vouch for."
+            yield Problem("proxy_unlisted", "note", self.node, says, means, (_LIST_PROXY,))
+
+
+@attrs.frozen
+class OpenNodeGuard:
+    """A `Guard` that refuses forwarded requests, except health checks."""
+
+    inner_guard: Guard
+    is_health_check: Callable[[RequestHead], bool]
+    problems: ProxyProblemSource
+
+    def __call__(self, head: RequestHead) -> None:
+        if not (PROXY_HEADERS.isdisjoint(head.fields) or self.is_health_check(head)):
+            self.problems.has_refused_proxy = True
+            raise AccessDenied(
+                "proxy_refused",
+                "This request came through a proxy, but the node is open only to its own machine. "
+                "Set `access: keys` in its configuration to require access keys, or `access: open` "
+                "to let every client of the proxy read and delete all files. Then restart it.",
+            )
+        self.inner_guard(head)
