@@ -84,7 +84,10 @@ class KeyRevoked(CallersFault):
     code = "key_revoked"
     http_status = 409
 
-    def __init__(self, key_id: str, state: str = "was revoked") -> None:
+    def __init__(self, key_id: str, bucket: str = "") -> None:
+        """`bucket` names the ID although this cluster has never had the key."""
+        self.subject = bucket
+        state = f"is gone, but the bucket {bucket!r} still names it" if bucket else "was revoked"
         super().__init__(
             f"The access key {key_id!r} {state}. A new key with its ID would own its buckets, "
             "and get what policies and ACLs allow it. Choose another ID. To give the same user the "
@@ -215,7 +218,7 @@ class AccessKeyManager:
             rules = rules_of(bucket)
             principals = rules.policy.key_ids if rules.policy else ()
             if key_id in (self.table.owner_of(bucket), *rules.acl.grantees, *principals):
-                raise KeyRevoked(key_id, f"is gone, but the bucket {bucket.name!r} still names it")
+                raise KeyRevoked(key_id, bucket.name)
 
     def _require_same_key(self, new_key: NewKey, key: StoredKey) -> None:
         """Raise unless an existing key is usable with the secret of `new_key`."""

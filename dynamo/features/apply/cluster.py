@@ -14,7 +14,7 @@ from dynamo.features.apply.rules.bucket_plan import note_refusal
 from dynamo.features.apply.rules.declaration import ALL_BUCKETS, Declaration
 from dynamo.features.apply.rules.documents import encode_policy
 from dynamo.features.apply.rules.key_plan import is_covered
-from dynamo.features.apply.rules.state import Json, State, list_grants
+from dynamo.features.apply.rules.state import ID_IN_BUCKET, Json, State, list_grants
 from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Plan, Step, make_path
 from dynamo.features.apply.rules.survey import CHECK_BYTES_MAX, AccessSurvey
 from dynamo.text.phrases import escape_control_chars
@@ -114,7 +114,7 @@ def _check_new_key(client: NodeClient, fields: Json) -> str:
     code = "" if response.status == 204 else str(response.json()["code"])
     if code == "bad_body":
         raise client.make_failure(response)
-    return code
+    return ID_IN_BUCKET if code == "key_revoked" and response.json().get("subject") else code
 
 
 def _get_optional(client: NodeClient, path: str) -> dict[str, Any] | None:

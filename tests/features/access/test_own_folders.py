@@ -31,7 +31,7 @@ class Office(OidcStore):
 
     def grant(self, prefix: str, *rights: str) -> None:
         for right in rights:
-            body = {"right": right, "prefix": prefix or None}
+            body = {"right": right, "prefix": prefix or None, "raw_prefix": True}
             assert self.call(ADMIN, "PUT /v1/buckets/box/keys/app", body).status == 200
 
     def staff(self, subject: str = "ann") -> str:

@@ -115,5 +115,7 @@ def test_id_that_a_restored_bucket_names_needs_the_option_too(store, role):
         properties = BucketProperties().with_documents(1, {"policy": json.dumps(policy)})
     store.cluster.run(store.cluster.nodes["n1"].coordinator.create_bucket("old", properties))
     assert "the bucket 'old' still names it" in store.dynamo("key make new --id gone").stderr
+    result = store.dynamo("apply -", "keys: {gone: {secret_env: APP_SECRET}}", APP_SECRET=SECRET)
+    assert (result.exit_code, "A bucket still names" in result.stderr) == (1, True)
     store.succeed("key make other --id gon")
     store.succeed("key make new --id gone --reuse-id")

@@ -144,7 +144,7 @@ def test_a_removal_ends_the_rule_and_its_sessions_permanently(store, removed):
     assert store.can_read(session)
     assert store.call(ADMIN, f"DELETE /v1/{removed.format(store.rule)}").status < 300
     store.add_issuer()
-    store.make_key("root", id="root", secret=SECRET)
+    store.make_key("root", id="root", secret=SECRET, reuse_id=True)
     assert sts_error(store.log_in()) == DENIED
     store.trust("root", sub="ann")
     assert store.log_in().status == 200

@@ -23,6 +23,7 @@ from dynamo.features.apply.rules.descriptions import describe_change
 from dynamo.features.apply.rules.documents import encode_policy, normalize_policy
 from dynamo.features.apply.rules.interim_policies import SUSPENSION
 from dynamo.features.apply.rules.state import (
+    ID_IN_BUCKET,
     OPAQUE_POLICY,
     Json,
     State,
@@ -195,12 +196,14 @@ def _explain_skip(key: Entry, state: State) -> str:
     """Return why a key cannot be made to match, or ""."""
     refusal = state.key_refusals.get(key.name)
     current = state.keys.get(key.name, {})
+    reuse = "To give the same user the ID back, create the key with `dynamo key make --reuse-id`."
     if refusal == "key_revoked":
         return (
-            "It was revoked, or a restored bucket names its ID. Write `revoked: true`, or give it "
-            "a new ID and secret. To give the same user the ID back, create the key with `dynamo "
-            "key make --reuse-id`. To replace a secret, use `dynamo key rotate` instead."
+            f"It was revoked. Write `revoked: true`, or give it a new ID and secret. {reuse} To "
+            "replace the secret of a key, use `dynamo key rotate` instead of revoking it."
         )
+    if refusal == ID_IN_BUCKET:
+        return f"A bucket still names a former key with its ID. Give it a new ID. {reuse}"
     if refusal == "key_exists":
         return (
             "It has another secret in the cluster. Provide that one, or replace it with "

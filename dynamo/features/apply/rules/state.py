@@ -16,6 +16,8 @@ from dynamo.text.timestamps import timestamp
 
 Json = Mapping[str, Any]
 
+ID_IN_BUCKET = "id_in_bucket"
+"""The refusal of an ID that a bucket names, which was restored without that key."""
 
 OPAQUE_POLICY: Json = {
     "Statement": [{"Sid": "ImportedOrRestored", "Effect": "Deny", "Action": "*", "Resource": "*"}]
