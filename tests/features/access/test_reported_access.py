@@ -129,7 +129,8 @@ class ConfiguredStore(Matrix):
             self.set_policy(*setup["key_policy"])
         if "grant" in setup:
             right, _, prefix = setup["grant"].partition(" ")
-            self.succeed(ADMIN, f"PUT {V1}/keys/app", {"right": right, "prefix": prefix or None})
+            grant = {"right": right, "prefix": prefix or None, "raw_prefix": True}
+            self.succeed(ADMIN, f"PUT {V1}/keys/app", grant)
         self.configure()
 
     def succeed(self, token, line, body=b"", **headers):

@@ -51,7 +51,8 @@ def _declare(file: Any) -> Declaration:
     return parse_declaration(json.dumps(file), {"SECRET": "12345678"}, lambda _: b"")
 
 
-_grants = st.lists(st.sampled_from(["*", "one", "one/a", "two/b"]), max_size=2)
+_places = ["*", "one", {"raw_prefix": "one/a"}, {"raw_prefix": "two/b"}]
+_grants = st.lists(st.sampled_from(_places), max_size=2)
 _keys = st.fixed_dictionaries(
     {"secret_env": st.just("SECRET")}, optional={"read": _grants, "policy": _policies("one")}
 )
@@ -83,6 +84,7 @@ class Model:
     def send(self, step: Step) -> None:
         path, _, query = step.path.partition("?")
         body = dict(step.body or parse_qsl(query, keep_blank_values=True))
+        body.pop("raw_prefix", None)
         match step.method, *map(unquote, path.split("/")[2:]):
             case "PUT", "buckets", name:
                 self.buckets[name] = preview_change(name, self.buckets.get(name), body).state
