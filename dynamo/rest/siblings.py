@@ -22,7 +22,7 @@ from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.formats.versions import PRIVATE_DOT
 from dynamo.kernel.model.names import encode_key, encode_segment
 from dynamo.kernel.model.record import Version
-from dynamo.rest.contexts import context_token
+from dynamo.rest.contexts import context_token, partial_context_token
 from dynamo.rest.object_response import (
     NO_SNIFFING,
     OCTET_STREAM,
@@ -31,6 +31,7 @@ from dynamo.rest.object_response import (
     encode_header_value,
     http_date,
     meta_headers,
+    node_headers,
     stream_body,
 )
 from dynamo.rest.parameters import Timestamp
@@ -93,6 +94,17 @@ def siblings_with_urls(bucket: str, key: str, versions: tuple[Version, ...]) -> 
 def sibling_headers(count: int) -> Headers:
     """Return the extra headers of a GET for a file with several siblings."""
     return [(b"X-Dynamo-Siblings", b"%d" % count), (b"Vary", b"Accept")]
+
+
+def newest_sibling_headers(coordinator: Coordinator, read_result: ReadResult) -> Headers:
+    """Return the headers for serving only the newest sibling. Its context spares the others."""
+    siblings = read_result.record.siblings()
+    context = partial_context_token(coordinator, read_result, siblings[0])
+    return [
+        *node_headers(read_result.coordinator, read_result.replicas),
+        (b"X-Dynamo-Context", context.encode()),
+        *sibling_headers(len(siblings)),
+    ]
 
 
 def is_multipart_preferred(request: Request) -> bool:

@@ -65,7 +65,7 @@ def test_a_delimiter_groups_keys_in_order(client, store) -> None:
     store.fill(dict.fromkeys(["a/1", "a/2", "b", "c/1"], b""))
     found = [(type(each), each.key) for each in client.list("photos", delimiter="/")]
     assert found == [(CommonPrefix, "a/"), (FileInfo, "b"), (CommonPrefix, "c/")]
-    assert client.presign("photos", "f").endswith(FILE)
+    assert client.presign("photos", "f").endswith(f"{FILE}?X-Amz-Signature=none")
 
 
 def test_each_call_takes_a_quorum(client) -> None:

@@ -24,6 +24,9 @@ from dynamo.text.keys import LINK_S_MAX
 from dynamo.text.timestamps import timestamp
 from dynamo.text.values import SECONDS, SIZE
 
+_UNSIGNED = b"X-Amz-Signature=none"
+"""Tells an open node's link from a plain GET, which would list a file's siblings."""
+
 _LINK_BYTES_MAX = 16 * 1024
 """Enough for the longest key and download name, also if JSON escapes each character."""
 
@@ -115,6 +118,8 @@ class LinksApi:
         signed_query, until_ms = access_of(request).presign(
             method, path, query, params.seconds, host
         )
+        if until_ms is None and params.method == "GET" and not query:
+            signed_query = _UNSIGNED
         url += b"?" + signed_query if signed_query else b""
         expires_at = None if until_ms is None else timestamp(until_ms)
         warning = "" if host is None else _review_host(request, host)

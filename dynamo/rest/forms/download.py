@@ -12,7 +12,6 @@ from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.names import decode_bucket, decode_key
-from dynamo.rest.contexts import partial_context_token
 from dynamo.rest.forms.fields import reject_v1_query
 from dynamo.rest.object_response import (
     OCTET_STREAM,
@@ -21,7 +20,6 @@ from dynamo.rest.object_response import (
     READ_RESULT_HEADERS,
     Binary,
     download_response_specs,
-    node_headers,
     read_result_headers,
     serve_retrying_overwrites,
     serve_version,
@@ -31,6 +29,7 @@ from dynamo.rest.siblings import (
     MULTIPART_MIXED,
     SIBLING_COUNT,
     is_multipart_preferred,
+    newest_sibling_headers,
     serve_multipart,
     sibling_headers,
 )
@@ -95,12 +94,7 @@ class FileDownloadRoutes:
             await serve_multipart(request, self.coordinator, read_result, headers)
             return None
         else:
-            context = partial_context_token(self.coordinator, read_result, newest)
-            headers = [
-                *node_headers(read_result.coordinator, read_result.replicas),
-                (b"X-Dynamo-Context", context.encode()),
-                *sibling_headers(len(siblings)),
-            ]
+            headers = newest_sibling_headers(self.coordinator, read_result)
         permissions_of(request).require_version_readable(bucket, key, newest)
         content_type = newest.content_type
         if not content_type or content_type == OCTET_STREAM:

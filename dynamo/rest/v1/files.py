@@ -65,6 +65,7 @@ from dynamo.rest.siblings import (
     find_sibling,
     is_multipart_preferred,
     list_siblings,
+    newest_sibling_headers,
     serve_multipart,
     sibling_headers,
 )
@@ -80,6 +81,7 @@ from dynamo.rest.v1.link_parameters import (
     UPLOAD_LIMITS,
     WRONG_TYPE,
     download_overrides,
+    is_link,
     read_download_query,
 )
 from dynamo.rest.v1.listing import ListingApi
@@ -194,7 +196,8 @@ class FilesApi:
     async def get_object(self, request: Request, bucket: str, key: str) -> HttpResponse | None:
         """Read a file.
 
-        The 404 for a file that is missing or deleted has an `X-Dynamo-Context` too.
+        The 404 for a file that is missing or deleted has an `X-Dynamo-Context` too. With siblings,
+        a presigned URL or `download_name` returns the newest; its context excludes the others.
         """
         if not key:
             # The path ended in `/objects/`.
@@ -230,6 +233,9 @@ class FilesApi:
         elif is_multipart_preferred(request):
             await serve_multipart(request, self.coordinator, read_result, headers)
             return None
+        elif is_link(request, params):
+            version = siblings[0]
+            headers = newest_sibling_headers(self.coordinator, read_result)
         else:
             for sibling in siblings:
                 permissions_of(request).require_version_readable(bucket, key, sibling)

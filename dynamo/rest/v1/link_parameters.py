@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from dynamo.errors import BadRequest, TooLarge
 from dynamo.http.browser_guard import is_from_browser
+from dynamo.http.query import has_signature
 from dynamo.http.request import Request
 from dynamo.http.request_body import LimitedBody
 from dynamo.http.route_description import ParameterTypes, documented
@@ -61,6 +62,15 @@ def read_download_query(request: Request, allowed: Collection[str]) -> dict[str,
             raise BadRequest("bad_parameter", "download_name needs a key or a presigned URL.")
         check_download_name(params["download_name"])
     return params
+
+
+def is_link(request: Request, params: Mapping[str, str]) -> bool:
+    """Return True if a download's client follows a URL, and would save any response as the file."""
+    return (
+        has_signature(request.head.query)
+        or permissions_of(request).link_headers is not None
+        or "download_name" in params
+    )
 
 
 def _choose_ignored_names(request: Request) -> re.Pattern[bytes] | None:

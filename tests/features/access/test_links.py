@@ -302,3 +302,26 @@ def test_a_browser_gets_a_page_for_a_bad_link_and_a_program_the_error(store):
         for accept in ("*/*", "text/html, application/json", java):
             answer = store.visit("GET", link, Accept=accept, User_Agent=BROWSER)
             assert json.loads(answer.body)["status"] == status
+
+
+@pytest.mark.parametrize("access", ["keys", "open"])
+@pytest.mark.parametrize("options", [{}, {"download_name": "cart.txt"}])
+def test_a_link_serves_the_newest_sibling(access: str, options: dict[str, str]) -> None:
+    store, path = LinkedStore(access), "/v1/buckets/carts/objects/a"
+    owner = {"Authorization": f"Bearer {OWNER}"}
+    store.visit("PUT", "/v1/buckets/carts", **owner)
+    empty = store.visit("GET", path, **owner).headers["x-dynamo-context"]
+    for content in (b"older", b"newer"):
+        store.visit("PUT", path, content, X_Dynamo_Context=empty, **owner)
+    link = store.link(bucket="carts", **options)
+    download = store.visit("GET", link)
+    assert (download.status, download.body) == (200, b"newer")
+    assert download.headers["x-dynamo-siblings"] == "2"
+    assert store.visit("GET", link, Range="bytes=0-2").body == b"new"
+    # A signature covers the method.
+    assert store.visit("HEAD", link).status == (200 if access == "open" else 403)
+    assert store.visit("GET", path, **owner).status == 300
+    # Whoever saw only one sibling must not replace the other.
+    seen = download.headers["x-dynamo-context"]
+    store.visit("PUT", path, b"edited", X_Dynamo_Context=seen, **owner)
+    assert store.visit("GET", path, **owner).status == 300

@@ -10,8 +10,8 @@ const TIMES = [[3600, "an hour"], [86400, "a day"], [604800, "a week"]];
 /** The lifetime in seconds of the presigned URLs for previews and downloads. */
 const PAGE_S = 86400;
 
-/** Return the unsigned URL of a file. */
-const plainLink = (bucket, key) => new URL(pathOf(bucket, key), document.baseURI).href;
+/** Return the unsigned URL of a file. Unlike that under /v1, it serves the newest of several siblings. */
+const plainLink = (bucket, key) => new URL(pathOf(bucket, key).replace(/^v1\/buckets\/([^/]+)\/objects/, "file/$1"), document.baseURI).href;
 
 /**
  * Return a URL for media elements and downloads. They send no credential, so it is presigned if
