@@ -40,6 +40,14 @@ def advise_conversion(bucket: str, more_options: str = "") -> str:
     )
 
 
+def ask_to_discard_siblings(bucket: str) -> str:
+    """Return the question that precedes a change to last-write-wins."""
+    return (
+        f"Files in {bucket} that have siblings keep only the newest one. Switching back does not "
+        "restore the others. Continue?"
+    )
+
+
 def advise_versioning(bucket: str, conflicts: str) -> str:
     """Return the sentences that tell how to enable versioning in a bucket of either kind."""
     if conflicts == "latest":

@@ -279,7 +279,7 @@ async def test_the_command_lists_versions_and_restores(node, monkeypatch, tmp_pa
 
     assert "--versioning on" in run("restore shell/a.svg", 2)
     assert "--conflicts latest" in run("bucket set shell --versioning on", 1)
-    run("bucket set shell --versioning on --keep-old 30d --conflicts latest")
+    run("bucket set shell --versioning on --keep-old 30d --conflicts latest --yes")
     assert (await owner.ask("GET", "/settings")).json()["old_versions"]["days"] == 30
     for body in (b"1", b"22"):
         await owner.file("PUT", "dir/f", body)

@@ -37,6 +37,7 @@ from dynamo.text.bucket_kinds import (
     S3_NAME_RULE,
     S3_PROPERTIES,
     advise_versioning,
+    ask_to_discard_siblings,
     is_s3_bucket_name,
 )
 from dynamo.text.phrases import (
@@ -206,11 +207,7 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
     if settings.get("versioning") == "on" and (bucket | changes).get("conflicts") == "siblings":
         raise Failure(escape_control_chars(advise_versioning(bucket["name"], "siblings")))
     if changes.get("conflicts") == "latest" != bucket["conflicts"]:
-        confirm_or_warn(
-            f"Files in {escape_control_chars(name)} that have siblings keep only the newest "
-            "one. Switching back does not restore the others.",
-            yes,
-        )
+        confirm(ask_to_discard_siblings(escape_control_chars(name)), yes)
     is_n_confirmed = "n" in changes and not yes and _confirm_shortage(client, path, changes["n"])
     if changes:
         response = client.request("PATCH", path, body=changes)

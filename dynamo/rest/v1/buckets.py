@@ -12,7 +12,14 @@ import attrs
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from dynamo.errors import BadRequest, BucketExists, ResultReplaced, SettingsFull, TooManyBuckets
+from dynamo.errors import (
+    BadRequest,
+    BucketExists,
+    OperationRefused,
+    ResultReplaced,
+    SettingsFull,
+    TooManyBuckets,
+)
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
@@ -139,7 +146,7 @@ class BucketsApi:
         headers=IDEMPOTENCY_HEADER,
         body=BucketChangeJson,
         responses={200: ResponseSpec(_ChangedBucketJson, headers=COORDINATOR_HEADER)},
-        errors=(ResultReplaced, SettingsFull),
+        errors=(OperationRefused("missed_writes", ""), ResultReplaced, SettingsFull),
     )
     async def change_bucket(self, request: Request, bucket: str) -> HttpResponse:
         """Change the given properties of a bucket."""

@@ -23,6 +23,7 @@ from dynamo.errors import (
     BucketExists,
     NoSuchBucket,
     NotReady,
+    OperationRefused,
     QuorumNotMet,
 )
 from dynamo.kernel.coordinator.buckets.bucket_ballots import BucketBallotRunner, DeriveState
@@ -262,7 +263,7 @@ class BucketCoordinator:
 
         async def derive(state: Bucket, stamp: int) -> Bucket:
             edited = write_settings(state, edit(state.properties), stamp)
-            await self._guard_replication_drop(state, edited.properties)
+            await self._guard_change(state, edited.properties)
             return state.change(edited.stamp, edited.properties)
 
         await self._change_by_ballot(bucket, derive, deadline, never_disconnects)
@@ -271,7 +272,7 @@ class BucketCoordinator:
         """Return the state that a creation or update would store, or raise as it would."""
         check_configuration_size(properties)
         if bucket.exists:
-            await self._guard_replication_drop(bucket, properties)
+            await self._guard_change(bucket, properties)
             new_state = bucket.change(bucket.stamp, properties)
         else:
             check_generation_limit(bucket)
@@ -451,7 +452,7 @@ class BucketCoordinator:
             new_properties = msgspec.structs.replace(
                 edit(old_properties), owner=old_properties.owner, documents=old_properties.documents
             )
-            await self._guard_replication_drop(state, new_properties)
+            await self._guard_change(state, new_properties)
             changed_state = state.change(
                 state.stamp if new_properties == old_properties else stamp, new_properties
             )
@@ -470,6 +471,33 @@ class BucketCoordinator:
     ) -> Bucket:
         read = partial(self.read_for_change, bucket.name, deadline, client_left)
         return await self.ballots.change(bucket, derive, deadline, read)
+
+    async def _guard_change(self, bucket: Bucket, properties: BucketProperties) -> None:
+        await self._guard_replication_drop(bucket, properties)
+        if bucket.properties.conflicts == "siblings" != properties.conflicts:
+            await self._require_no_missed_writes()
+
+    async def _require_no_missed_writes(self) -> None:
+        """Raise `OperationRefused` unless siblings can be discarded safely.
+
+        A tombstone among siblings has no timestamp. So under last-write-wins, a version that a
+        replica should have deleted could outrank the file that was written afterwards.
+        """
+        await self.view.refresh()
+        members = self.view.members()
+        down_names = [m.name for m in members if not self.view.is_healthy(m.name)]
+        if down_names:
+            cause = f"{' and '.join(down_names)} cannot be reached"
+        elif any(member.hints or member.refill is not None for member in members):
+            cause = "a node has yet to receive writes that it missed"
+        else:
+            return
+        raise OperationRefused(
+            "missed_writes",
+            f"The bucket cannot change to `latest` while {cause}, because files could be lost. "
+            "Stop its writers, start or remove nodes that are down, and repeat the change when "
+            "`dynamo wait` has returned.",
+        )
 
     async def _guard_replication_drop(self, bucket: Bucket, properties: BucketProperties) -> None:
         """Raise `NotReady` if the replication factor would drop while a member recovers a lost
