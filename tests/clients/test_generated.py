@@ -83,6 +83,7 @@ def use_forms(client: GeneratedClient) -> None:
 
 def use_files(client: GeneratedClient) -> None:
     client.call("put_bucket", BUCKET, body={"conflicts": "latest", "quorum": "strict"})
+    client.call("change_bucket", BUCKET, body={"max_bytes": 10**9})
     client.call("change_settings", BUCKET, body={"versioning": "on"})
     client.call("set_code", BUCKET, body={"code": "2+1", "force": True})
     client.call("put_object", BUCKET, NAME, body=b"one", w=3, timeout=5.0, keep_attributes=False)
@@ -154,7 +155,7 @@ def clean_up(client: GeneratedClient, mirror_id: str) -> None:
     client.call("delete_remote", "mock")
     client.call("delete_webhook", "mock")
     for operation in ("undelete_bucket", "purge_bucket"):
-        client.call("delete_bucket", BUCKET)
+        client.call("delete_bucket", BUCKET, recursive=True)
         client.call("list_deleted_buckets")
         client.call(operation, BUCKET)
     client.call("leave_cluster", body={"force": True})

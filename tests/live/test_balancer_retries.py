@@ -60,7 +60,7 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(answer.body)
 
-    do_GET = do_PUT = do_POST = do_DELETE = respond
+    do_GET = do_PUT = do_PATCH = do_POST = do_DELETE = respond
 
 
 class Scene(ThreadingHTTPServer):
@@ -109,6 +109,7 @@ async def test_a_write_is_sent_again_with_the_same_key(scene):
         (REST, "POST /update/file/"),
         (REST, "POST /v1/links"),
         (REST, "PUT /v1/buckets/b"),
+        (REST, "PATCH /v1/buckets/b"),
         (REST, "PUT /v1/buckets/b/objects/../../../keys"),
         (REST, "DELETE /v1/buckets/b/objects/k"),
         (REST, "DELETE /v1/buckets/b/objects"),

@@ -166,6 +166,8 @@ class Subject:
         if "/move/" in path:
             self.call("accessKey", "PUT", f"/v1/buckets/{known['bucket']}/objects/file", "content")
             case.path_parameters["key"] = "moved"
+        if path == "/v1/buckets/{bucket}" and case.method == "DELETE" and not case.query:
+            case.query = {"recursive": "true"}
         if "/versions/" in path and case.method == "DELETE" and isinstance(case.query, dict):
             case.query = {**case.query, "version": "null"}
 
