@@ -146,7 +146,7 @@ class Client:
         """Delete a bucket with all its files, if it exists."""
         self._conflict_modes.pop(bucket, None)
         with _suppress_replaced_error(), suppress(NotFound):
-            self.request("DELETE", _bucket_path(bucket), {"recursive": "true"})
+            self.request("DELETE", f"{_bucket_path(bucket)}?recursive=true")
 
     @overload
     def list(
