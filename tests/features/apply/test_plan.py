@@ -86,7 +86,7 @@ class Model:
         body = dict(step.body or parse_qsl(query, keep_blank_values=True))
         body.pop("raw_prefix", None)
         match step.method, *map(unquote, path.split("/")[2:]):
-            case "PUT", "buckets", name:
+            case "PUT" | "PATCH", "buckets", name:
                 self.buckets[name] = preview_change(name, self.buckets.get(name), body).state
             case "PUT", "buckets", name, "settings":
                 assert all(
