@@ -60,6 +60,10 @@ DEFAULT = "default"
 UNSET = (DEFAULT, "no", "none")
 """The option values that clear a property."""
 
+_KEEPS_NOTHING = (
+    "--keep-old keeps nothing while versioning is off. Nothing was changed. Add --versioning on."
+)
+
 
 _BUCKET_OPTIONS = (
     codes.with_code_options,
@@ -163,6 +167,8 @@ def make_bucket(session: Session, name: str, s3: bool, **properties: Any) -> Non
         )
     settings = _pop_versioning_settings(properties)
     code = codes.pop_code_options(properties)
+    if _needs_versioning(settings):
+        raise click.UsageError(_KEEPS_NOTHING)
     if settings.get("versioning") == "on":
         if properties["conflicts"] == "siblings":
             raise click.UsageError("A bucket with versioning cannot keep siblings.")
@@ -206,6 +212,10 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
     bucket = fetch_properties(client, path, is_changing=bool(changes))
     if settings.get("versioning") == "on" and (bucket | changes).get("conflicts") == "siblings":
         raise Failure(escape_control_chars(advise_versioning(bucket["name"], "siblings")))
+    if _needs_versioning(settings):
+        state = fetch_settings(client, path, "versioning", is_needed=False).get("versioning")
+        if state == "off":
+            raise Failure(_KEEPS_NOTHING)
     if changes.get("conflicts") == "latest" != bucket["conflicts"]:
         confirm(ask_to_discard_siblings(escape_control_chars(name)), yes)
     is_n_confirmed = "n" in changes and not yes and _confirm_shortage(client, path, changes["n"])
@@ -235,6 +245,11 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
     session.report_result(response, message)
     if not changes.keys().isdisjoint(QUORUM_PROPERTIES):
         _warn_if_unavailable(session, name.removesuffix("/"))
+
+
+def _needs_versioning(settings: dict[str, Any]) -> bool:
+    """Return True if the settings keep old versions, but do not turn versioning on."""
+    return bool(settings.get("old_versions")) and settings.get("versioning") != "on"
 
 
 def _warn_if_still_open(bucket: dict[str, Any]) -> None:

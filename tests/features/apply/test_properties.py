@@ -92,6 +92,8 @@ def files(draw: st.DrawFn, bucket_options: dict[str, Any], *, revokes: bool = Fa
         bucket = draw(st.fixed_dictionaries({}, optional=options))
         if bucket.get("default_retention", "none") != "none" or bucket.get("object_lock"):
             bucket |= {"versioning": True, "object_lock": True}
+        if bucket.get("keep_old") == "30d":
+            bucket["versioning"] = True
         if bucket.get("versioning"):
             bucket.pop("conflicts", None)
         if bucket.get("w") == 3:

@@ -51,9 +51,13 @@ def app() -> Application:
     ("earlier", "text", "message"),
     [
         (bucket(""), bucket(f"versioning: on, keep_old: 2d, {LEGAL}"), "but keep_old does so"),
-        (bucket(""), bucket("keep_old: 30d"), "versioning is not on"),
+        (bucket("versioning: on"), bucket("versioning: paused, keep_old: 30d"), "is not on"),
         (bucket(f"versioning: on, {LEGAL}"), bucket("keep_old: 30d"), "'legal'"),
-        (bucket(f"keep_old: 30d, {EXPIRY % 9}"), bucket(EXPIRY % 9), "removes `keep_old: 30d`"),
+        (
+            bucket(f"versioning: on, keep_old: 30d, {EXPIRY % 9}"),
+            bucket(EXPIRY % 9),
+            "removes `keep_old: 30d`",
+        ),
         (bucket(EXPIRY % 90), bucket(EXPIRY % 9), "after 9 days instead of after 90 days"),
         (bucket(""), bucket("n: 1"), "1 replica of each file"),
         (bucket(""), key("read: [BUCKET//customer-1/]"), "begin with a slash"),
@@ -220,3 +224,15 @@ def test_export_names_what_it_lacks_and_never_copies_a_key_without_its_policy(ap
     app.assert_matches(result.stdout)
     assert app.cluster.dynamo("apply --export --strict").exit_code == 1
     assert app.cluster.dynamo("apply --export store.yaml").exit_code == 2
+
+
+@pytest.mark.parametrize("more", ["", ", versioning: off", f", {EXPIRY % 9}"])
+def test_a_new_keep_old_needs_versioning(app, more) -> None:
+    assert_refused(app, bucket(f"keep_old: 30d{more}"), "Add `versioning: on`.")
+    app.apply(bucket("versioning: on, keep_old: 30d"))
+
+
+def test_a_keep_old_that_exists_without_versioning_only_warns(app) -> None:
+    app.apply(bucket(""))
+    app.cluster.rest("PUT", app.fill("/v1/buckets/BUCKET/settings"), {"old_versions": {"days": 30}})
+    assert "versioning is not on" in app.apply(bucket("keep_old: 30d")).stderr

@@ -85,7 +85,11 @@ CHANGES = {
     "versioning": versioning("on", "Enabled"),
     "suspension": versioning("off", "Suspended", VERSIONED),
     "keep_old": Change(
-        {"old_versions": {"days": 2}}, None, "set BUCKET --keep-old 2d", {"keep_old": "2d"}
+        {"old_versions": {"days": 2}},
+        None,
+        "set BUCKET --keep-old 2d",
+        {"keep_old": "2d"},
+        VERSIONED,
     ),
     "lifecycle": Change(
         {"lifecycle": {"Rules": [RULE]}},
@@ -254,6 +258,21 @@ def test_setting_needs_its_s3_permission(store: CommandedS3Cluster, name: str, a
 def test_dry_run_creates_no_bucket_and_make_prints_its_warnings(store: CommandedS3Cluster) -> None:
     answer = store.rest("PUT", "/v1/buckets/new", {"n": 1, "dry_run": True})
     assert answer.status == 201
-    output = store.succeed("bucket make new --n 1 --keep-old 30d").stderr
+    output = store.succeed("bucket make new --n 1").stderr
     assert json.loads(answer.body)["warnings"][0]["message"] in output
-    assert "versioning is not on" in output
+
+
+def test_keep_old_is_refused_where_it_would_keep_nothing(store: CommandedS3Cluster) -> None:
+    store.succeed("bucket make bare --s3")
+    for line in ("make kept --s3", "make kept --versioning off", "set bare --max 1GB"):
+        result = store.dynamo(f"bucket {line} --keep-old 30d")
+        assert result.exit_code != 0
+        assert "Add --versioning on." in " ".join(result.stderr.split())
+    assert store.rest("GET", "/v1/buckets/kept").status == 404
+    assert store.read("/v1/buckets/bare")["max_bytes"] is None
+    assert store.read("/v1/buckets/bare/settings")["old_versions"] is None
+    store.succeed("bucket set bare --keep-old always")
+    store.succeed("bucket set bare --keep-old 30d --versioning on")
+    store.succeed("bucket set bare --versioning off")
+    store.succeed("bucket set bare --keep-old 9d")
+    assert store.read("/v1/buckets/bare/settings")["old_versions"]["days"] == 9

@@ -64,6 +64,7 @@ def plan_bucket(plan: Plan, bucket: Entry, state: State, force: bool) -> None:
         except CallersFault as error:
             plan.blockers.append(note_refusal(step, str(error)))
             return
+    plan.blockers += _check_versioning(bucket, current, result)
     plan.warnings += _review_steps(bucket, state, steps)
     plan.warnings += _review_omissions(bucket, current, result)
     plan.warnings += review_public_access(bucket, result, state)
@@ -202,6 +203,14 @@ def _check_keep_old(plan: Plan, bucket: Entry, current: Json) -> None:
             message = f"{expiry.describe()} Give {bucket.name} a `lifecycle` without it."
             notes = plan.blockers if expiry.is_bucket_wide else plan.warnings
             notes.append(Note(bucket.line_of("keep_old"), message))
+
+
+def _check_versioning(bucket: Entry, current: Json, result: Json) -> Iterator[Note]:
+    """Refuse a new `keep_old` that would keep nothing."""
+    is_new = result["old_versions"] not in (None, current["old_versions"])
+    if is_new and result["versioning"] == "off" and "keep_old" in bucket.source.fields():
+        message = f"keep_old keeps nothing in {bucket.name}, because versioning is off."
+        yield Note(bucket.line_of("keep_old"), f"{message} Add `versioning: on`.")
 
 
 def _review_steps(bucket: Entry, state: State, steps: list[Step]) -> Iterator[Note]:
