@@ -350,3 +350,13 @@ def test_decision_matches_the_reference_model(
     expected = "deny" if "Deny" in effects else "allow" if effects else "silent"
     assert ask(policy(*statements), action, resource, key_id) == expected
     assert ask(policy(*reversed(statements)), action, resource, key_id) == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "key_id"), [("user/app", "app"), ("user/a/b/app", "app"), ("group/staff", "ID")]
+)
+def test_the_refusal_of_a_foreign_arn_names_the_form_that_works(name, key_id):
+    statement = {"Effect": "Allow", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::box/*"}
+    principal = {"Principal": {"AWS": f"arn:aws:iam::123456789012:{name}"}}
+    with pytest.raises(PolicyError, match=f"Write arn:aws:iam:::user/{key_id},"):
+        parse_policy(json.dumps({"Statement": [statement | principal]}), "box")

@@ -68,9 +68,3 @@ def test_other_uploads_stay_with_their_uploader_even_if_it_is_named_later(store)
     set_policy(store, reading, allow("s3:*", BY_NAME))
     assert read_as_visitor_and_owner(store, "own") == (403, 403)
     assert store.s3("GET", "/box/own", token=APP).status == 200
-
-
-def test_the_refusal_of_an_arn_with_an_account_names_the_form_that_works(store):
-    foreign_arn = {"Principal": {"AWS": "arn:aws:iam::123456789012:user/app"}}
-    answer = set_policy(store, allow("s3:PutObject", foreign_arn))
-    assert (answer.status, b"Write arn:aws:iam:::user/app," in answer.body) == (400, True)

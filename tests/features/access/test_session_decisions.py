@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dynamo.features.access.rules.bucket_policy import parse_identity_policy
-from dynamo.features.access.rules.decision import decide
+from dynamo.features.access.rules.decision import decide, decide_list_buckets
 from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.access.rules.identity_policy import list_allow_statements
 from dynamo.features.access.rules.operation import Arguments, VerifiedSession
@@ -20,6 +20,7 @@ from tests.features.access.test_decision import (
     app,
     box,
     forwarded,
+    imported,
     may,
     operation,
     text,
@@ -283,3 +284,12 @@ def test_a_proxy_does_not_open_a_session_policy():
     for may_be_proxy in (False, True):
         request = {**forwarded(), "may_be_proxy": may_be_proxy, "session": holder}
         assert may(OWNER, "GetObject", **request) != may_be_proxy
+
+
+def test_a_proxy_does_not_open_the_list_of_buckets_for_a_session_of_an_imported_key():
+    inside = allow("ListAllMyBuckets", "*", **where("IpAddress", "aws:SourceIp", "10.0.0.1"))
+    listing = allow("ListBucket", "box")
+    for may_be_proxy in (False, True):
+        request = {**forwarded(), "may_be_proxy": may_be_proxy, "session": session(inside, listing)}
+        asked = operation("ListAllMyBuckets", **request)
+        assert decide_list_buckets(imported(listing), asked, [box()]).is_allowed != may_be_proxy
