@@ -50,6 +50,9 @@ _VARIABLE_TYPOS = ((r"""^(["']).*\1$""", "has quotes, which become part of it; l
 _COMMENT = re.compile(r"^#\s|\s#")
 """Environment files of systemd and Docker have comments only at the start of a line."""
 
+_COMMENT_IN_SECRET = re.compile(r"(^|\s)#\s")
+"""A passphrase may well have a word that begins with #."""
+
 _RETENTIONS = (("limits", "deleted_bucket_grace"), ("events", "keep_seconds"))
 """The (section, key) of each retention setting, where a typo could delete data early."""
 
@@ -98,7 +101,8 @@ def find_comments(
         if key not in config.verbatim:
             variables.setdefault(key, []).extend(name for name, _ in VARIABLE.findall(text))
     for key, names in variables.items():
-        if any(_COMMENT.search(environ.get(name, "")) for name in names):
+        comment = _COMMENT_IN_SECRET if is_secret(key) else _COMMENT
+        if any(comment.search(environ.get(name, "")) for name in names):
             yield ConfigError(
                 key,
                 "has a comment, which an environment file makes part of the value; move it to a "

@@ -59,7 +59,7 @@ def test_a_new_cluster_gives_each_old_key_the_same_responses(monkeypatch):
 def test_a_backup_of_format_1_opens(new):
     shutil.unpack_archive(Path(__file__).with_name("format-1.tar.gz"))
     new.run("check dir")
-    assert new.counts("restore dir") == {"restored": 6, "keys": 1}
+    assert new.counts("restore dir --yes") == {"restored": 6, "keys": 1}
     assert [key for key, _ in new.s3.history()] == ["a", "a", "customer", "gone", "gone", "parts"]
     assert new.s3.get("a").body == b"second"
     assert new.s3.ask("GET", f"/{BUCKET}/a?tagging").texts("TagSet/Tag/Value") == ["v"]

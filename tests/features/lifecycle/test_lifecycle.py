@@ -141,7 +141,7 @@ def test_a_version_is_kept_if_its_file_is_restored_while_the_node_is_paused() ->
     marker = bucket.delete("k")
     cluster.pass_time(101 * DAY_S)
     expiring = cluster.begin(world.expiring(world.expiries["n1"]))
-    cluster.pass_time(0.001)
+    cluster.pass_time(0.003)  # It has sent its second read, that of the current version.
     cluster.nodes["n1"].machine.pause()
     for other in ("n2", "n3"):
         cluster.told(other, "n1", "dead")
