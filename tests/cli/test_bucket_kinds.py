@@ -25,6 +25,12 @@ OWNER = "owner.the-secret"
 _numbers = count(1)
 
 
+def follow_advice(cluster, message: str) -> None:
+    """Run the command in a message, and confirm it, since there is no terminal."""
+    (line,) = re.findall("`dynamo (.*?)`", message)
+    cluster.succeed(line.replace("bucket set", "bucket set --yes", 1))
+
+
 @pytest.fixture(scope="module")
 def cluster() -> CommandedS3Cluster:
     running = CommandedS3Cluster()
@@ -83,7 +89,7 @@ def test_refusal_prints_the_command_that_ends_it(cluster, request_name, name, op
     assert refusal.status in (400, 409, 501)
     is_json = refusal.body.startswith(b"{")
     message = json.loads(refusal.body)["detail"] if is_json else refusal.text("Message")
-    cluster.succeed(*re.findall("`dynamo (.*?)`", message))
+    follow_advice(cluster, message)
     assert REQUESTS[request_name](cluster, quote(name)).status < 300
 
 
@@ -93,7 +99,7 @@ def test_refused_command_prints_the_command_that_ends_it(cluster, line) -> None:
     cluster.succeed(f"bucket make {name}")
     refusal = cluster.dynamo(line.replace("NAME", name), key=OWNER)
     assert refusal.exit_code != 0
-    cluster.succeed(*re.findall("`dynamo (.*?)`", refusal.stderr))
+    follow_advice(cluster, refusal.stderr)
     assert cluster.s3("PUT", f"/{name}/k", token=OWNER).status == 200
     assert cluster.s3("DELETE", f"/{name}/k", token=OWNER).status == 204
     assert cluster.dynamo(line.replace("NAME", name), key=OWNER).exit_code == 0
