@@ -59,7 +59,7 @@ REQUESTS: list[tuple[str, str, bytes | None, dict[str, str]]] = [
     ("GET", "/v1/buckets/asked/objects", None, {}),
     ("GET", "/v1/ring/asked/a/b", None, {}),
     ("DELETE", FILE, None, {}),
-    ("DELETE", "/v1/buckets/asked?purge=true", None, {}),
+    ("DELETE", "/v1/buckets/asked", None, {}),
     ("GET", FILE, None, {}),
     *(("GET", path, None, {}) for path in ("/status/", "/readyz", "/v1/cluster", "/v1/repair")),
     ("GET", "/v1/ring/plan?join=n9", None, {}),
@@ -103,6 +103,10 @@ class Upgrade:
         found = await self.ask(200, node, "GET", path)
         return {"X-Dynamo-Context": found.headers["x-dynamo-context"]}
 
+    async def has_patch(self, node: str) -> bool:
+        """Return True if a node changes buckets by PATCH, and deletes them by `recursive`."""
+        return (await self.cluster.ask(node, "PATCH", "/v1/buckets/none")).status != 405
+
     async def change_buckets(self) -> None:
         """Make a bucket through each node, and change and delete it through the others."""
         names = list(self.cluster.nodes)
@@ -111,11 +115,12 @@ class Upgrade:
             await self.ask(201, first, "PUT", path)
             for r, node in enumerate(names):
                 change = b'{"r": %d}' % (1 + r % 3)
-                is_old = (await self.cluster.ask(node, "PATCH", path)).status == 405
-                await self.ask(200, node, "PUT" if is_old else "PATCH", path, change)
+                method = "PATCH" if await self.has_patch(node) else "PUT"
+                await self.ask(200, node, method, path, change)
                 for other in names:
                     assert (await self.ask(200, other, "GET", path)).json()["r"] == 1 + r % 3
-            await self.ask(204, names[0], "DELETE", f"{path}?purge=true")
+            query = "?recursive=true" * await self.has_patch(names[0])
+            await self.ask(204, names[0], "DELETE", path + query)
             await self.ask(404, first, "GET", path)
 
     async def use_conditions(self, release: Release) -> None:
@@ -146,7 +151,9 @@ class Upgrade:
         for number, (method, path, body, headers) in enumerate(REQUESTS):
             if method == "POST":
                 headers = {"Content-Type": "application/x-www-form-urlencoded"}
-            answer = await self.cluster.ask(node, method, path, body, headers)
+            deletes_bucket = (method, path) == ("DELETE", "/v1/buckets/asked")
+            query = "?recursive=true" * (deletes_bucket and await self.has_patch(node))
+            answer = await self.cluster.ask(node, method, path + query, body, headers)
             parts = [str(answer.status), *answer.headers]
             if "json" in answer.headers.get("content-type", "") and method != "HEAD":
                 parts += fields_of(answer.json())

@@ -129,10 +129,13 @@ class MachineFleet:
     # Requests. A path is "BUCKET/KEY".
 
     def create_bucket(self, machine: int, bucket: str, **properties: object) -> None:
-        path = f"/v1/buckets/{bucket}".encode()
-        self._require_success(
-            machine, request_bytes(b"PUT", path, [], msgspec.json.encode(properties))
-        )
+        """Create a bucket, or change it if it exists with other properties."""
+        path, body = f"/v1/buckets/{bucket}".encode(), msgspec.json.encode(properties)
+        response = self.send(machine, request_bytes(b"PUT", path, [], body))
+        if response.status == 409:
+            self._require_success(machine, request_bytes(b"PATCH", path, [], body))
+        elif response.failed or response.status >= 300:
+            raise ScenarioFailure(f"PUT {bucket} failed: {response.failed or response.body!r}")
 
     def put(self, machine: int, path: str, body: bytes, **options: str) -> None:
         self._require_success(machine, _object_request(b"PUT", path, options, body))

@@ -74,6 +74,7 @@ class Contents:
         self._store = deployment.main
         self._cluster = deployment.main.cluster
         self._require = deployment.main.require
+        self._send = deployment.main.send
         self._administer = deployment.main.administer
         self._expected: list[Exchange] = []
 
@@ -255,7 +256,8 @@ class Contents:
         await self._configure("/site", "cors", "https://example.com")
         await self._configure("/site", "lifecycle", "tmp/")
         await self._configure("/site", "tagging", "v")
-        await self._require("PUT", "/v1/buckets/one", {"public": "read", "max_bytes": 10**9})
+        method = "PATCH" if await self._has_patch() else "PUT"
+        await self._require(method, "/v1/buckets/one", {"public": "read", "max_bytes": 10**9})
         grant = f"/v1/buckets/site/keys/{await self._add_key('guest')}"
         await self._administer("PUT", grant, {"right": "read"})
         self._expect("/site?policy")
@@ -422,11 +424,16 @@ class Contents:
         await self._require("DELETE", f"{CODED}-deleted")
         self._expect(f"{CODED}-deleted", 404)
 
+    async def _has_patch(self) -> bool:
+        """Return True if the release changes buckets by PATCH, and deletes them by `recursive`."""
+        return (await self._send("PATCH", "/v1/buckets/one", {"dry_run": True})).status != 405
+
     async def _delete_buckets(self) -> None:
+        query = "?recursive=true" * await self._has_patch()
         for name in ("retained", "undeleted"):
             await self._require("PUT", f"/{name}")
             await self._require("PUT", f"/{name}/file", b"content")
-            await self._require("DELETE", f"/v1/buckets/{name}")
+            await self._require("DELETE", f"/v1/buckets/{name}{query}")
         await self._administer("POST", "/v1/deleted-buckets/undeleted/undelete")
         self._expect("/retained/file", 404)
         self._expect("/undeleted/file", b"content")
