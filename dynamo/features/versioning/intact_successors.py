@@ -17,11 +17,17 @@ async def has_intact_successor(
 ) -> bool:
     """Return True if the file has a newer version or delete marker that is not known to be lost.
 
-    `version` is None if it cannot be read. No content is verified. Raises `QuorumNotMet`.
+    `version` is None if it cannot be read. No chunk is read. Raises `QuorumNotMet`, also if the
+    newest version has a small body that no replica can read.
     """
     replicas = coordinator.replicas
     quorum = replicas.quorum_for(bucket, STRICT, "read")
     newest, is_suspect = await find_newest_readable(replicas, bucket, quorum, key)
     if not is_old_version(version_id, version, newest, max_null_stamp(bucket.properties)):
         return False
+    if newest is not None and newest.version.size and not newest.version.chunk_size:
+        # A scan omits a small body, and no replica reports its loss. Only a read verifies it.
+        result = await coordinator.get(bucket.name, key, options=STRICT, version_id=newest.id)
+        if not result.record.siblings():
+            return False
     return not (is_suspect and await is_lost(coordinator, bucket.name, key, STRICT))

@@ -88,8 +88,21 @@ def test_the_version_below_a_lost_one_is_not_old(corrupt_nodes, status):
     assert fleet.send(1, request_bytes(b"DELETE", path.encode(), [], b"")).status == status
 
 
+def corrupt_bodies(fleet, names):
+    """Corrupt the small bodies that these nodes store apart from their records."""
+    for name in names:
+        assert fleet.world.hosts[name].drive.flip_record_bit(Random(1), table_names=["bodies"])
+
+
 @pytest.mark.parametrize(("corrupt_nodes", "kept_count"), [(3, 2), (2, 1)])
-def test_expiry_keeps_the_version_below_a_lost_one_until_it_is_replaced(corrupt_nodes, kept_count):
+@pytest.mark.parametrize(
+    ("body", "corrupt"),
+    [(BODY, corrupt_chunks), (BODY[: CHUNK_BYTES - 1], corrupt_bodies)],
+    ids=["big", "small"],
+)
+def test_expiry_keeps_the_version_below_a_lost_one_until_it_is_replaced(
+    body, corrupt, corrupt_nodes, kept_count
+):
     def expire():
         for name in fleet.world.names:
             call(fleet, "POST /v1/background/lifecycle/hurry", machine=int(name[1:]))
@@ -102,9 +115,9 @@ def test_expiry_keeps_the_version_below_a_lost_one_until_it_is_replaced(corrupt_
     fleet.create_bucket(1, "b", conflicts="latest", quorum="strict")
     call(fleet, "PUT /v1/buckets/b/settings", {"versioning": "on"})
     fleet.put(1, "b/file", b"intact")
-    fleet.put(1, "b/file", BODY)
+    fleet.put(1, "b/file", body)
     fleet.world.run_for(6)
-    corrupt_chunks(fleet, fleet.world.names[:corrupt_nodes])
+    corrupt(fleet, fleet.world.names[:corrupt_nodes])
     call(fleet, "PUT /v1/buckets/b/settings", {"old_versions": {"days": 1}})
     assert len(expire()) == kept_count
     fleet.put(1, "b/file", b"again")
