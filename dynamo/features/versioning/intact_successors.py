@@ -10,6 +10,7 @@ from dynamo.kernel.coordinator.lost_files import is_lost
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.record import Version
+from dynamo.kernel.storage.records.bodies import INLINE_BYTES_MAX
 
 
 async def has_intact_successor(
@@ -25,9 +26,14 @@ async def has_intact_successor(
     newest, is_suspect = await find_newest_readable(replicas, bucket, quorum, key)
     if not is_old_version(version_id, version, newest, max_null_stamp(bucket.properties)):
         return False
-    if newest is not None and newest.version.size and not newest.version.chunk_size:
-        # A scan omits a small body, and no replica reports its loss. Only a read verifies it.
+    if newest is not None and _has_separate_body(newest.version):
+        # A scan omits such a body, and no replica reports its loss. Only a read verifies it.
         result = await coordinator.get(bucket.name, key, options=STRICT, version_id=newest.id)
         if not result.record.siblings():
             return False
     return not (is_suspect and await is_lost(coordinator, bucket.name, key, STRICT))
+
+
+def _has_separate_body(version: Version) -> bool:
+    """Return True if the content is neither in chunks nor covered by the record's checksum."""
+    return version.size > INLINE_BYTES_MAX and not version.chunk_size
