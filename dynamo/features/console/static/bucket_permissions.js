@@ -49,7 +49,7 @@ export function showPermissions(bucket, closed) {
       <label>It may <select name="right"><option value="read">read</option><option value="write">write</option><option value="owner">own the bucket</option></select></label>
       <label>Only files that begin with <input name="prefix" autocomplete="off" placeholder="all files"></label>
       ${rawPrefixChoice()}`,
-    act: ({key, ...grant}) => attempt(() => putGrant(`${path}/${encodeURIComponent(key.trim())}`, grant)),
+    act: ({key, ...grant}) => putGrant(`${path}/${encodeURIComponent(key.trim())}`, grant).then(() => attempt(() => {})),
   });
   attempt(async () => {
     // Only the admin sees the names of all keys.
