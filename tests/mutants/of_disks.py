@@ -74,7 +74,7 @@ MUTANTS = (
         "founders-ignore-sizes",
         "A new cluster stores files in the data directories of hosts that have disks.",
         ("I20",),
-        (Edit(f"{MEMBERS}.founders", "if self._disks_of(primary.name) and", "if False and"),),
+        (Edit(f"{MEMBERS}.founders", "if self._disks_of(primary.name):", "if False:"),),
     ),
 )
 
