@@ -288,7 +288,7 @@ class NodeClient:
         if code == "no_such_route" and not message:
             detail += f" {RELEASE_ADVICE}"
         if code == "bad_body" and _json_field(response, "subject").endswith("raw_prefix"):
-            detail = "The node runs an earlier release. Upgrade it to grant a raw prefix."
+            detail = "The node runs an older release. Upgrade it to grant a raw prefix."
         status = EXIT_STATUSES.get(response.status, EXIT_FAILURE)
         if code == "digest_mismatch":
             status = EXIT_FAILURE

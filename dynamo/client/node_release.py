@@ -44,7 +44,7 @@ def check_bucket_release(address: str, request_line: str, failure: Failure) -> N
     is_unknown = failure.code in ("method_not_allowed", "bad_parameter")
     if is_unknown and _BUCKET_CHANGE.fullmatch(request_line):
         raise Failure(
-            f"{address} runs an earlier release, which changes and deletes buckets in another way. "
+            f"{address} runs an older release, which changes and deletes buckets in another way. "
             "The bucket is unchanged. Upgrade the node, or use the client of its release.",
             ends_all=True,
         )
