@@ -299,7 +299,7 @@ def test_an_interrupted_finish_can_be_repeated(plain):
 
 def test_an_empty_bucket_is_taken_over_after_a_question_and_keeps_its_own_settings(locked):
     site = locked.site
-    site.call("PATCH /v1/buckets/box", {"conflicts": "siblings"})
+    site.call("PUT /v1/buckets/box", {"conflicts": "siblings"})
     site.call("PUT /v1/buckets/box/settings", {"tags": {"a": "own"}, "encryption": True})
     locked.minio.buckets["box"].documents["tagging"] = TAGS % b"theirs"
     locked.minio.put("box/a", b"1")
