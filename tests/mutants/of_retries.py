@@ -157,7 +157,7 @@ MUTANTS = (
         "handoff-trusts-chunks",
         "A fallback frees its chunks although those of the owner are corrupt.",
         "I13",
-        lambda: chunks.test_a_handoff_replaces_the_corrupt_chunks_of_its_target(False, None),
+        lambda: chunks.test_a_handoff_replaces_the_corrupt_chunks_of_its_target(False),
         Edit(
             "dynamo.kernel.handover.verification:CopyVerifier.deliver_hint",
             "await self._verify_content([owner], merge, digests[start:])",
@@ -168,7 +168,7 @@ MUTANTS = (
         "cleanup-trusts-chunks",
         "A node that no longer owns a file frees its chunks although the owner's are corrupt.",
         "I13",
-        lambda: chunks.test_a_node_that_drops_a_file_replaces_the_corrupt_chunks_of_its_owner(None),
+        chunks.test_a_node_that_drops_a_file_replaces_the_corrupt_chunks_of_its_owner,
         Edit(
             "dynamo.kernel.handover.verification:CopyVerifier.read_back",
             "_verify_content(owners,",

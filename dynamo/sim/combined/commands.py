@@ -83,7 +83,8 @@ class CommandRunner(StepRunner):
         settings: dict[str, object] = {"encryption": bucket.is_encrypted}
         if bucket.is_versioned:
             settings["versioning"] = "on"
-        if not self.set_fields("n1", path, properties):
+        method = "PATCH" if bucket.is_bootstrapped else "PUT"
+        if not self.set_fields("n1", path, properties, method):
             return False
         if has_expiry:
             settings["expiry"] = [{"prefix": EXPIRING_PREFIX, "days": 1}]
@@ -263,11 +264,11 @@ class CommandRunner(StepRunner):
         names = [b.name for b in self._ledger.buckets if b.name not in ("deletable", "branch")]
         return f"/v1/buckets/{self._step_rng(step).choice(names)}"
 
-    def set_fields(self, host: str, path: str, fields: dict[str, object]) -> bool:
+    def set_fields(self, host: str, path: str, fields: dict[str, object], method: str = "") -> bool:
         values = {(path, field): value for field, value in fields.items()}
         body = {field: value for field, value in fields.items() if field != "name"}
-        is_put = "name" in fields or path.endswith("/settings")
-        return self._change(values, host, "PUT" if is_put else "PATCH", path, body)
+        method = method or ("PUT" if path.endswith("/settings") else "PATCH")
+        return self._change(values, host, method, path, body)
 
     def _change(
         self, values: dict[Setting, object], host: str, method: str, path: str, body: object = None
