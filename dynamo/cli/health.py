@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from dynamo.cli.diagnosis import describe_tolerance, merge_outage_problems
 from dynamo.cli.verdict import fetch_readiness, fetch_verdict
-from dynamo.cli_support.roster import describe_absence, is_in_ring
+from dynamo.cli_support.roster import describe_absence, is_in_ring, is_rejected
 from dynamo.cli_support.session import Session
 from dynamo.client.failure import EXIT_CRITICAL, EXIT_DENIED, EXIT_WARNING, Failure
 from dynamo.client.network_errors import Unreachable
@@ -249,8 +249,7 @@ def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ())
         for member in members
     }
     hint_holders = [name for name, count in hint_counts.items() if count]
-    running_nodes = {*cluster["mismatched"], *cluster.get("incompatible", ())}
-    rejecting_nodes = [name for name in down_nodes if name in running_nodes]
+    rejecting_nodes = [name for name in down_nodes if is_rejected(cluster, name)]
     reasons = [describe_absence(cluster, name) for name in rejecting_nodes]
     if names := [name for name in down_nodes if name not in rejecting_nodes]:
         reasons.append(f"{render_with_verb(names)} down.")

@@ -44,13 +44,18 @@ def describe_absence(cluster: Json, name: str) -> str:
     if name in cluster["mismatched"]:
         state = "is running, but it has another cluster secret or CA, or a certificate has expired"
     elif name in cluster.get("incompatible", ()):
-        state = f"{cluster['incompatible'][name]}. `dynamo doctor` says what to do"
+        state = cluster["incompatible"][name]
     return escape_control_chars(f"{name} {state}.")
 
 
-def require_same_secret(cluster: Json, name: str) -> None:
+def is_rejected(cluster: Json, name: str) -> bool:
+    """Return True if a node runs, but counts as down because of its secret or its release."""
+    return name in cluster["mismatched"] or name in cluster.get("incompatible", ())
+
+
+def require_reachable(cluster: Json, name: str) -> None:
     """Raise `Failure` if a node only seems to be down."""
-    if name in cluster["mismatched"]:
+    if is_rejected(cluster, name):
         raise Failure(f"{describe_absence(cluster, name)} `dynamo doctor` says what to do.")
 
 

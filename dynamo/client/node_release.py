@@ -33,7 +33,8 @@ class UnsupportedRelease(Failure):
 def check_cluster_release(address: str, cluster: Mapping[str, Any]) -> None:
     """Check the node that has sent this response of `GET /v1/cluster`."""
     for member in cluster["members"]:
-        if member["name"] == cluster["node"]:
+        # A node that has announced its stop no longer reports its release.
+        if member["name"] == cluster["node"] and member["liveness"] != "left":
             release = member.get("version") or ""
             if release_sort_key(release) < release_sort_key(OLDEST_RELEASE):
                 raise UnsupportedRelease(address, release)

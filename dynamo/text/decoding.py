@@ -55,7 +55,7 @@ def decode_text(data: bytes) -> str:
     try:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
-        text = data[: error.start].decode(encoding, "replace") + "\0"
+        text = error.object[: error.start].decode(encoding, "replace") + "\0"
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
         raise BadText(line, "is not UTF-8; save it as UTF-8")

@@ -31,6 +31,11 @@ def test_only_the_queried_node_must_be_supported(store: ScriptedNode, release: s
     assert run_command("ls", url=store.url).exit_code == 0
 
 
+def test_a_node_that_has_left_the_gossip_is_not_taken_for_an_old_one(store: ScriptedNode) -> None:
+    store.members[0] |= {"version": None, "liveness": "left"}
+    assert run_command("ls", url=store.url).exit_code == 0
+
+
 def test_members_that_were_cached_without_the_check_do_not_skip_it(store: ScriptedNode) -> None:
     cluster = CachedCluster("demo", [store.url], int(NOW // 86400))
     MemberCache(member_cache_file()).remember(store.url, cluster)

@@ -9,10 +9,12 @@ from pathlib import Path
 
 import pytest
 import pytest_twisted
+from twisted.internet.threads import deferToThread
 
 from dynamo.kernel.wire.protocol import UPGRADE_ADVICE
 from tests.support.processes import ROOT, Cluster, Process, until
 from tests.support.releases import BY_NAME, LAST, Release, old_nodes
+from tests.support.scripted_node import run_command
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -138,6 +140,9 @@ async def test_a_node_that_skips_a_release_harms_no_other(tmp_path: Path) -> Non
         await cluster.restart(None, "n1")
         await cluster.reports("n1", "/readyz", "runs release 0.12.0, which is too old")
         await cluster.sees("n2", "n1", "left")
+        status = await deferToThread(run_command, "status", url=cluster["n1"].url)
+        assert status.exit_code != 0
+        assert "Then restart n1." in " ".join(status.output.split())
         await cluster.check("n2", "n3", "n4")
         await cluster.write("n2", "alone")
 

@@ -79,6 +79,8 @@ def refuse(request: object) -> None:
 
 
 class StubReadiness:
+    stop_reason = ""
+
     def __init__(self, view: StubView) -> None:
         self._view = view
         self.rollback = SimpleNamespace(is_reset=False)

@@ -11,7 +11,7 @@ import click
 from dynamo.cli.health import describe_hold, describe_paused_transfers, describe_ring_change
 from dynamo.cli_support.command_aliases import AliasGroup
 from dynamo.cli_support.completion import complete_member
-from dynamo.cli_support.roster import find_node, is_evicted, require_same_secret
+from dynamo.cli_support.roster import find_node, is_evicted, require_reachable
 from dynamo.cli_support.session import Session, confirm, warn, with_cluster, with_yes_option
 from dynamo.cli_support.terminal import ProgressBar
 from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_WARNING, Failure
@@ -183,7 +183,7 @@ def _find_ring_node(client: NodeClient, name: str) -> Json:
                 f"`dynamo ring remove {quote(name)}`."
             )
         )
-    require_same_secret(cluster, name)
+    require_reachable(cluster, name)
     return node
 
 

@@ -17,7 +17,7 @@ from dynamo.cli_support.roster import (
     find_node,
     is_running,
     list_nodes,
-    require_same_secret,
+    require_reachable,
 )
 from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.cli_support.terminal import print_text
@@ -185,7 +185,7 @@ def _wait_until_visible(session: Session, node: str, plan: Json) -> None:
 def _client_of(session: Session, name: str) -> NodeClient:
     cluster = session.client().fetch_cluster().json()
     node = find_node(cluster, name)
-    require_same_secret(cluster, name)
+    require_reachable(cluster, name)
     if not is_running(node):
         raise Failure(
             f"{describe_absence(cluster, name)} Start it first; it can run with failed disks."

@@ -194,9 +194,8 @@ class MirrorSender:
             initial_spot = BlindSpot(0, mirror.deletes_since_ms + capabilities.offset_ms - SKEW_MS)
             findings.spots = add_blind_spot(findings.spots, initial_spot)
             watermark_ms = 1
-        if not (is_new or watermark_ms or findings.foreign_after_ms is None):
-            # Nothing recorded the copies from before that time, so they indicate no rollback.
-            watermark_ms = findings.foreign_after_ms - capabilities.offset_ms
+        if not is_new:
+            watermark_ms = watermark_ms or findings.assume_watermark_ms(capabilities.offset_ms)
         if findings.foreign_after_ms is not None or is_new:
             findings.spots = add_blind_spot(
                 findings.spots, BlindSpot(watermark_ms, capabilities.now_ms)

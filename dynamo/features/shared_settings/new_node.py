@@ -84,6 +84,8 @@ class UndecidedAccessGate:
         clock = self._exchange.clock
         deadline = clock.seconds() + WAIT_S
         while self._is_closed():
+            if reason := self._view.readiness.stop_reason:
+                raise NotReady(reason)
             if self._decision == "keys" or clock.seconds() >= deadline:
                 raise NotReady(f"{self._describe_state()} Try again shortly.")
             await deferLater(clock, POLL_S)

@@ -54,7 +54,9 @@ def test_a_node_that_awaits_its_upgrade_is_not_evicted(monkeypatch):
     report = cluster.say("doctor")
     assert "which is too old for release" in report
     assert "Start n4" not in report
-    assert "n4 runs release" in cluster.say("wait --timeout 1")
+    for command in ("wait --timeout 1", "status", "ring leave n4 --yes"):
+        assert "n4 runs release" in cluster.say(command)
+    assert "n4 z1 release refused" in cluster.say("status")
     for command in ("snapshot hold 1h", "orphans list"):
         assert "The release on n4 is too old." in cluster.say(command)
     cluster.fail("n4")

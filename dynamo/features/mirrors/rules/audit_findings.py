@@ -96,6 +96,14 @@ class AuditFindings(msgspec.Struct, kw_only=True, omit_defaults=True):
     def add_gaps(self, keys: Iterable[str]) -> None:
         self.gap_keys = tuple(sorted({*self.gap_keys, *keys})[:EXAMPLE_KEYS_MAX])
 
+    def assume_watermark_ms(self, offset_ms: int) -> int:
+        """Return the watermark of a mirror that has sent files, but has never stored one.
+
+        Nothing recorded its copies from before `foreign_after_ms`, so they indicate no rollback.
+        `offset_ms` is how far the target's clock is ahead.
+        """
+        return 0 if self.foreign_after_ms is None else self.foreign_after_ms - offset_ms
+
     def close_gaps(self, keys: Collection[str]) -> None:
         self.gap_keys = tuple(key for key in self.gap_keys if key not in keys)
 

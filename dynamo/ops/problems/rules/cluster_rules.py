@@ -66,6 +66,7 @@ CLOCK_SKEW_MAX_S = 1.0
 _ABSENCE_CODES = ("partitions_unreadable", "fragments_missing", "freeing_waits", *REDUNDANCY_CODES)
 """The problems of features that take every member that does not serve for down."""
 
+_CAUSE_CODES = ("directory_outdated", "secret_differs", "certificate_differs", "neighbour_differs")
 _RANKS = {"bad": 0, "warn": 1, "note": 2}
 _FIX_CONFIGURATION = Remedy(
     "On the mismatched node, set cluster.name, cluster.partitions, cluster.secret and "
@@ -154,7 +155,7 @@ def urgency_key(problem: Problem) -> tuple[int, bool, bool, bool, bool]:
     return (
         _RANKS[problem.severity],
         code not in OUTAGE_CODES,
-        code not in ("directory_outdated", "secret_differs", "certificate_differs"),
+        code not in _CAUSE_CODES,
         code not in SLOWNESS_CODES,
         not problem.stops,
     )
