@@ -4,8 +4,7 @@
 - A new node that joins needs the cluster's secret. A missing or weak secret is accepted only if the
   cluster is already running that way (`dynamo.config.seed_inquiry`).
 - A node that `dynamo init` has set up never generates a second secret after losing its disk.
-- A node that has been loopback-only needs a secret before it opens its cluster port.
-- Any other existing node starts as before, and logs security warnings.
+- An existing node starts as before, and logs security warnings.
 
 Loopback-only nodes skip all this, but a new one requires keys if its cluster does
 (`dynamo.config.inherited_access`). `dynamo.features.access.setup` does the steps after joining.
@@ -13,7 +12,7 @@ Loopback-only nodes skip all this, but a new one requires keys if its cluster do
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from shlex import quote
 
@@ -23,7 +22,7 @@ import msgspec
 from dynamo.config.client_certificates import derive_client_ca_pems
 from dynamo.config.inherited_access import AccessMarkerFiles
 from dynamo.config.rotated_secrets import RotatedSecrets
-from dynamo.config.schema import UNKNOWN_SOURCE, Config, ConfigError
+from dynamo.config.schema import Config, ConfigError
 from dynamo.config.secret_folder import SecretFolder, new_secret
 from dynamo.config.secret_strength import entropy_bits, is_weak
 from dynamo.config.seed_inquiry import SeedProbeResult, probe_seeds
@@ -302,29 +301,6 @@ def _refuse_lost_secret(config: Config, folder: SecretFolder) -> None:
         "it. Only if the cluster no longer uses a secret, delete "
         f"{' and '.join(map(str, _list_secret_markers(folder)))}",
     )
-
-
-def refuse_opening_without_secret(
-    config: Config, member_addresses: Collection[str], host_count: int
-) -> None:
-    """Raise `ConfigError` if a loopback-only cluster would open its cluster port to everybody.
-
-    `member_addresses` are those that the members have had, and `host_count` is the size of the
-    stored ring. A single node may have stored no address. It lacks a secret only if it was local.
-    """
-    if config.cluster.secret or config.listen.cluster.is_loopback:
-        return
-    is_local = all(Address.parse(address).is_loopback for address in member_addresses)
-    if is_local and (member_addresses or host_count == 1):
-        raise ConfigError(
-            "cluster.secret",
-            f"is missing, and listen.cluster is now {config.listen.cluster}. Everybody who reaches "
-            "that port could read and change all files. Run `dynamo expand`, which gives the "
-            "cluster a secret and keeps its files. Or give all nodes the same secret, generated "
-            "with `openssl rand -hex 32`. If you trust everyone who can reach this port and want "
-            "no secret, write `secret: [null]` under cluster",
-            str(config.file or UNKNOWN_SOURCE),
-        )
 
 
 def _certificate_secrets(

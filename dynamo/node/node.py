@@ -11,7 +11,7 @@ from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 from twisted.internet.error import CannotListenError
 
-from dynamo.config.first_start import Preparation, refuse_opening_without_secret
+from dynamo.config.first_start import Preparation
 from dynamo.errors import DynamoError
 from dynamo.http.listening import wait_at_most
 from dynamo.kernel.assembly.cluster import ClusterParts
@@ -59,7 +59,6 @@ class Node(Service):
         warn_of_suspicious_values(self.config)
         try:
             self.build()
-            self._check_cluster_port()
             self._build_servers()
             self.kernel.start()
             # Clients come last, because their requests need all other parts.
@@ -82,12 +81,6 @@ class Node(Service):
         self.kernel = Kernel(self.config, self.env, self._extensions, make_cluster)
         self.features = FeatureServices(self.kernel, self._preparation)
         self.kernel.cluster.view.layout_host.left_ring.addCallback(lambda _: self.on_left())
-
-    def _check_cluster_port(self) -> None:
-        if self._preparation.folder is not None:  # A simulated node generates no secret.
-            storage = self.kernel.storage
-            host_count = len(storage.layout_store.layout.hosts)
-            refuse_opening_without_secret(self.config, storage.node_state.addresses, host_count)
 
     def _build_servers(self) -> None:
         kernel = self.kernel

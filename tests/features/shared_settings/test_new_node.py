@@ -27,7 +27,6 @@ def markers(tmp_path, monkeypatch):
 
     monkeypatch.setattr(cluster_node, "Preparation", prepare)
     monkeypatch.setattr(Settings, "is_exposed", False)
-    monkeypatch.setattr("dynamo.node.node.refuse_opening_without_secret", lambda *_: None)
     markers = AccessMarkerFiles(tmp_path)
     markers.write_undecided()
     return markers
