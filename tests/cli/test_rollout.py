@@ -109,7 +109,9 @@ class Kubernetes:
             for name, node in nodes.items()
             if node.status and node.status.problem and name not in may_be_unready
         ]
-        return HealthReport({"members": members, "evicted": evicted}, "".join(reasons[:1]))
+        absent = [{"name": name, "liveness": "dead"} for name in evicted if name not in nodes]
+        cluster = {"members": members, "evicted": evicted, "evicted_members": absent}
+        return HealthReport(cluster, "".join(reasons[:1]))
 
     def fetch_status(self, pod: str) -> NodeStatus | None:
         return self.nodes[pod].status
@@ -299,9 +301,8 @@ def test_scaling_down_waits_for_a_node_that_has_just_given_up_its_partitions(lef
 
     def check_health(*_: object) -> HealthReport:
         liveness = "left" if cluster.now >= left_at else "alive"
-        return HealthReport(
-            {"members": [{"name": "store-2", "liveness": liveness, "partitions": 0}]}, ""
-        )
+        members = [{"name": "store-2", "liveness": liveness, "partitions": 0}]
+        return HealthReport({"members": members, "evicted": [], "evicted_members": []}, "")
 
     cluster.check_health = check_health
     if left_at == NEVER:
