@@ -23,7 +23,7 @@ async def has_intact_successor(
     """
     replicas = coordinator.replicas
     quorum = replicas.quorum_for(bucket, STRICT, "read")
-    newest, is_suspect = await find_newest_readable(replicas, bucket, quorum, key)
+    newest = await find_newest_readable(replicas, bucket, quorum, key)
     if not is_old_version(version_id, version, newest, max_null_stamp(bucket.properties)):
         return False
     if newest is not None and _has_separate_body(newest.version):
@@ -31,7 +31,9 @@ async def has_intact_successor(
         result = await coordinator.get(bucket.name, key, options=STRICT, version_id=newest.id)
         if not result.record.siblings():
             return False
-    return not (is_suspect and await is_lost(coordinator, bucket.name, key, STRICT))
+    # The replicas' lists of lost files are no evidence, because they are empty after a start.
+    has_chunks = newest is not None and bool(newest.version.chunk_size)
+    return not (has_chunks and await is_lost(coordinator, bucket.name, key, STRICT))
 
 
 def _has_separate_body(version: Version) -> bool:

@@ -153,19 +153,16 @@ async def peek_newest(
 
 async def find_newest_readable(
     replicas: Replicas, bucket: Bucket, quorum: QuorumOptions, key: str
-) -> tuple[FileVersion | None, bool]:
-    """Return the newest version or delete marker with a readable record. Raises `QuorumNotMet`.
+) -> FileVersion | None:
+    """Return the newest version or delete marker with a readable record. Raises `QuorumNotMet`."""
 
-    Also return whether a replica suspects that the file has lost its content.
-    """
-
-    async def scan_readable(merge: MergedScan) -> tuple[FileVersion | None, bool]:
+    async def scan_readable(merge: MergedScan) -> FileVersion | None:
         order = VersionSorter(latest_null=max_null_stamp(bucket.properties))
         versions = VersionScan(FileScan(merge), order)
         while (file := await versions.next()) is not None:
             if file.version.is_readable:
-                return file, any(key.encode() in scan.lost_keys for scan in merge.scans)
-        return None, False
+                return file
+        return None
 
     return await replicas.scan_file(bucket.bucket_id, quorum, key, NEWEST_FETCH, scan_readable)
 

@@ -74,8 +74,9 @@ def test_a_listing_marks_a_lost_file_until_it_is_uploaded_again(setting, upload)
     assert fleet.get(2, "b/file").body == upload
 
 
+@pytest.mark.parametrize("has_restarted", [False, True])
 @pytest.mark.parametrize(("corrupt_nodes", "status"), [(3, 412), (2, 204)])
-def test_the_version_below_a_lost_one_is_not_old(corrupt_nodes, status):
+def test_the_version_below_a_lost_one_is_not_old(corrupt_nodes, status, has_restarted):
     fleet = form_cluster(3)
     fleet.create_bucket(1, "b", conflicts="latest", quorum="strict")
     call(fleet, "PUT /v1/buckets/b/settings", {"versioning": "on"})
@@ -84,6 +85,9 @@ def test_the_version_below_a_lost_one_is_not_old(corrupt_nodes, status):
     fleet.put(1, "b/file", BODY)
     fleet.world.run_for(6)
     corrupt_chunks(fleet, fleet.world.names[:corrupt_nodes])
+    if has_restarted:  # Until its first inventory, a node suspects no file.
+        for name in fleet.world.names:
+            fleet.world.node(name).records.lost_files.clear()
     path = f"/v1/buckets/b/versions/file?version={old['id']}&only_if_old=true"
     assert fleet.send(1, request_bytes(b"DELETE", path.encode(), [], b"")).status == status
 
