@@ -29,7 +29,7 @@ def add_private_headers(headers: Headers, private_headers: Headers) -> Headers:
     added = dict(private_headers)
     if b"Cache-Control" in dict(headers):
         added.pop(b"Cache-Control", None)
-    if b"Vary" in added:
+    if added.get(b"Vary", b"*") != b"*":  # nginx recognizes the star only on its own.
         values = [value for name, value in headers if name == b"Vary"]
         added[b"Vary"] = b", ".join((*values, added[b"Vary"]))
     return (*(header for header in headers if header[0] not in added), *added.items())

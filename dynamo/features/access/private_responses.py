@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dynamo.features.access.credentials import NOBODY, Principal
+from dynamo.features.access.rules.signature_v2 import SignatureV2
 from dynamo.features.access.rules.signature_v4 import ClientSignature
 from dynamo.http.request import Request
 from dynamo.http.shared_caches import FOR_ONE_REQUEST, FOR_SAME_AUTHORIZATION, Headers
@@ -26,7 +27,7 @@ def mark_private(request: Request, client: Principal, *, is_s3: bool = False) ->
     if client is NOBODY:
         return
     signature = client.signature
-    is_link = isinstance(signature, ClientSignature) and signature.is_link
+    is_link = isinstance(signature, ClientSignature | SignatureV2) and signature.is_link
     headers: Headers = ()
     if not (is_link or is_s3):
         is_basic = request.head.fields[b"authorization"][:5].lower() == b"basic"

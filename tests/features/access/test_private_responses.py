@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import base64
+import hmac
 import json
+from urllib.parse import urlencode
 
 import pytest
 
+from dynamo.http.shared_caches import FOR_ONE_REQUEST, FOR_SAME_AUTHORIZATION, add_private_headers
 from dynamo.text.cache_control import DEFAULT_CACHE_CONTROL
 from tests.support.linked_store import FILES, OWNER, LinkedStore
 from tests.support.s3_commands import ADMIN
@@ -95,6 +98,27 @@ def test_no_shared_cache_keeps_a_private_file_whatever_its_cache_control(store, 
     for answer, vary in answers:
         assert cache_marks(answer) == (vary, *NOT_STORED)
         assert answer.headers["cache-control"] == "public, s-maxage=60"
+
+
+def test_a_link_of_signature_version_2_is_for_one_request(store):
+    key_id, _, secret = OWNER.partition(".")
+    expires = int(store.cluster.nodes["n1"].features.access.credentials.wall_clock()) + 60
+    digest = hmac.digest(secret.encode(), f"GET\n\n\n{expires}\n/box/a".encode(), "sha1")
+    query = {"AWSAccessKeyId": key_id, "Expires": expires, "Signature": base64.b64encode(digest)}
+    assert cache_marks(store.ask("GET", f"/box/a?{urlencode(query)}")) == ("*", *NOT_STORED)
+
+
+@pytest.mark.parametrize(
+    ("private_headers", "vary"),
+    [(FOR_ONE_REQUEST, b"*"), (FOR_SAME_AUTHORIZATION, b"Origin, Accept, Authorization")],
+)
+def test_vary_is_one_line_in_which_a_star_stands_alone(private_headers, vary):
+    headers = add_private_headers(((b"Vary", b"Origin"), (b"Vary", b"Accept")), private_headers)
+    assert [value for name, value in headers if name == b"Vary"] == [vary]
+
+
+def test_the_nginx_file_passes_the_mark_on_to_a_cache_in_front(store):
+    assert store.succeed("connect nginx").stdout.count("proxy_pass_header X-Accel-Expires;") == 2
 
 
 def test_a_client_cannot_ask_for_a_private_file_to_be_cached(store):

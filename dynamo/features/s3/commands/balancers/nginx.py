@@ -167,6 +167,7 @@ _SERVER = """\
     proxy_cache off;  # it would turn HEAD into GET, which breaks signatures
     proxy_redirect off;
     proxy_pass_header Server;
+    proxy_pass_header X-Accel-Expires;  # it keeps private files out of a cache in front
     proxy_buffering off;
     proxy_buffer_size 64k;
     proxy_buffers 4 64k;
