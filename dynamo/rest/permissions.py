@@ -68,8 +68,8 @@ class ClientPermissions(Identity):
         """Require permission to read a version, taking its own ACL and tags into account."""
 
     def is_public(self, bucket: Bucket, key: str, version: Version) -> bool:
-        """Return True if this request could have read a version without its credentials, and from
-        any address."""
+        """Return True if this request could have read a version without its credentials, whatever
+        its address, its headers and the time."""
         return True
 
     async def require_readable(self, bucket: str, key: str, version_id: str = "") -> None:

@@ -33,6 +33,7 @@ from dynamo.features.access.refusals import (
 from dynamo.features.access.request_values import LazyClientContext
 from dynamo.features.access.rules.action_names import resolve_action
 from dynamo.features.access.rules.bucket_rules import POLICY
+from dynamo.features.access.rules.caching import varies_by_request
 from dynamo.features.access.rules.decision import (
     decide_list_buckets,
     has_minio_policy,
@@ -271,9 +272,11 @@ class EnforcedRequestAccess(RequestAccess):
             self.require("read", bucket, key, object_permissions(version))
 
     def is_public(self, bucket: Bucket, key: str, version: Version) -> bool:
+        properties = bucket.properties
+        if properties.documents and varies_by_request(self._build_operation("read", bucket, key)):
+            return False
         if self.client is NOBODY and self._context.parsed is None:
             return True  # The read was allowed without a look at the client.
-        properties = bucket.properties
         if not (properties.public or version.notes or properties.document(POLICY)):
             return False  # Spare most reads a second decision.
         anonymous = EnforcedRequestAccess(self._state, NOBODY, self._request)

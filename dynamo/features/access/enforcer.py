@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from dynamo.features.access.authorizer import Authorizer
 from dynamo.features.access.guest_writes import GuestWrites
+from dynamo.features.access.private_responses import mark_limited
 from dynamo.features.access.refusals import explain_refusal, explain_session_limit
 from dynamo.features.access.rules.operation import AccessOperation
 from dynamo.features.access.rules.s3_actions import ACTIONS
@@ -27,6 +28,7 @@ class Enforcer:
 
     def record_allowed(self, operation: AccessOperation, request: Request) -> None:
         """Keep an operation for `confirm`, if its body is still arriving or its bucket missing."""
+        mark_limited(request, operation)
         if (self.is_provisional and request.body.is_arriving) or not operation.bucket.exists:
             self.is_provisional = True
             self._granted_operations.append(operation)

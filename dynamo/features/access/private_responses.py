@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from dynamo.features.access.credentials import NOBODY, Principal
+from dynamo.features.access.rules.caching import varies_by_request
+from dynamo.features.access.rules.operation import AccessOperation
 from dynamo.features.access.rules.signature_v2 import SignatureV2
 from dynamo.features.access.rules.signature_v4 import ClientSignature
 from dynamo.http.request import Request
@@ -35,3 +37,10 @@ def mark_private(request: Request, client: Principal, *, is_s3: bool = False) ->
     if request.method in (b"GET", b"HEAD"):
         headers += FOR_ONE_REQUEST if is_link else FOR_SAME_AUTHORIZATION
     request.private_headers = headers
+
+
+def mark_limited(request: Request, operation: AccessOperation) -> None:
+    """Mark an anonymous read or listing that the next anonymous request may be refused."""
+    is_unmarked_read = not request.private_headers and request.method in (b"GET", b"HEAD")
+    if is_unmarked_read and varies_by_request(operation):
+        request.private_headers = FOR_ONE_REQUEST

@@ -126,22 +126,59 @@ def test_a_client_cannot_ask_for_a_private_file_to_be_cached(store):
     assert cache_marks(answer) == ("Authorization", *NOT_STORED)
 
 
-def test_a_file_for_one_network_is_not_cached_but_a_public_one_is(store):
-    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
-    conditions = {
-        "inside": {"IpAddress": {"aws:SourceIp": "127.0.0.0/24"}},
-        "most": {"NotIpAddress": {"aws:SourceIp": "192.0.2.0/24"}},
-    }
-    statements = [
-        statement | {"Resource": f"arn:aws:s3:::office/{key}", "Condition": condition}
-        for key, condition in conditions.items()
-    ]
+@pytest.fixture(scope="module")
+def office(store) -> LinkedStore:
     store.s3("PUT", "/office", token=OWNER)
-    store.s3("PUT", "/office?policy", json.dumps({"Statement": statements}).encode(), OWNER)
-    for key in conditions:
+    for key in "limited", "open":
         store.s3("PUT", f"/office/{key}", b"x", OWNER)
-    for answer in store.ask("GET", "/office/inside"), store.visit("GET", "/file/office/inside"):
-        assert cache_marks(answer) == ("*", *NOT_STORED)
-    for path in "/office/most", "/public/a":
-        for answer in store.ask("GET", path), store.s3("GET", path, token=OWNER):
+    return store
+
+
+def limit_office(store, effect, condition, **elements):
+    """Open the file `open` to everybody, and limit the listing and the file `limited`."""
+    arn = "arn:aws:s3:::office"
+    statement = {"Effect": "Allow", "Principal": "*", "Action": ["s3:GetObject", "s3:ListBucket"]}
+    limit = {"Effect": effect, "Resource": [arn, f"{arn}/limited"], "Condition": condition}
+    statements = [
+        statement | {"Resource": [arn, f"{arn}/*"]} if effect == "Deny" else None,
+        statement | {"Action": "s3:GetObject", "Resource": f"{arn}/open"},
+        statement | limit | elements,
+    ]
+    policy = json.dumps({"Version": "2012-10-17", "Statement": [*filter(None, statements)]})
+    assert store.s3("PUT", "/office?policy", policy.encode(), OWNER).status in (200, 204)
+
+
+@pytest.mark.parametrize(
+    ("effect", "condition"),
+    [
+        ("Allow", {"IpAddress": {"aws:SourceIp": "127.0.0.0/24"}}),
+        ("Allow", {"NotIpAddress": {"aws:SourceIp": "192.0.2.0/24"}}),
+        ("Allow", {"StringNotEquals": {"aws:Referer": "other"}}),
+        ("Allow", {"StringNotEquals": {"aws:userid": "x${aws:Referer}"}}),
+        ("Allow", {"DateLessThan": {"aws:CurrentTime": "2999-01-01T00:00:00Z"}}),
+        ("Deny", {"IpAddress": {"aws:SourceIp": "192.0.2.0/24"}}),
+        ("Deny", {"StringEquals": {"aws:UserAgent": "robot"}}),
+        ("Deny", {"NumericGreaterThan": {"aws:EpochTime": "99999999999"}}),
+    ],
+)
+def test_what_a_policy_limits_by_the_request_is_not_cached(office, effect, condition):
+    limit_office(office, effect, condition)
+    for path in "/office/limited", "/office?list-type=2":
+        assert cache_marks(office.ask("GET", path)) == ("*", *NOT_STORED)
+        assert cache_marks(office.s3("GET", path, token=OWNER)) == ("Authorization", *NOT_STORED)
+    for path in "/file/office/limited", "/v1/buckets/office/objects":
+        assert cache_marks(office.visit("GET", path)) == ("*", *NOT_STORED)
+    for path in "/office/open", "/public/a":
+        for answer in office.ask("GET", path), office.s3("GET", path, token=OWNER):
             assert cache_marks(answer) == (None,) * 4
+
+
+def test_a_limit_of_tls_of_other_actions_or_of_keys_leaves_a_file_public(office):
+    elsewhere = {"IpAddress": {"aws:SourceIp": "192.0.2.0/24"}}
+    for condition, elements in (
+        ({"Bool": {"aws:SecureTransport": "true"}}, {}),
+        (elsewhere, {"Action": "s3:PutObject"}),
+        (elsewhere, {"Principal": {"AWS": OWNER.partition(".")[0]}}),
+    ):
+        limit_office(office, "Deny", condition, **elements)
+        assert cache_marks(office.ask("GET", "/office/limited")) == (None,) * 4
