@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+from shlex import quote
 from typing import Literal
 
 import msgspec
 from msgspec.structs import replace
 
 from dynamo.errors import BadRequest, BucketExists
-from dynamo.features.access.keys import AccessKeyManager, KeyExists, NewKey, check_key_id
+from dynamo.features.access.keys import (
+    AccessKeyManager,
+    KeyExists,
+    KeyRevoked,
+    NewKey,
+    check_key_id,
+)
 from dynamo.features.access.rules.entries import (
     KeyAuthor,
     KeyPolicy,
@@ -38,7 +45,10 @@ async def import_key(
     author: KeyAuthor,
     account_name: str = "",
 ) -> ImportResult:
-    """Create, update or re-enable a key. Raise `KeyExists` if an unrelated key has its id."""
+    """Create, update or re-enable a key. Raise `KeyExists` if an unrelated key has its id.
+
+    Raise `KeyRevoked` if a new key would inherit from a bucket that was restored without its keys.
+    """
     check_key_id(key.id)
     validate_policy(policy)
     sealed_secret = await keys.sealing.seal(key.id, keys.choose_secret(key.secret))
@@ -52,6 +62,13 @@ async def import_key(
     if not entry.exists:
         if entry.generation:
             return ImportResult("revoked")
+        if bucket := keys.find_bucket_naming(key.id):
+            command = f"dynamo key make --id={quote(key.id)} --secret - --reuse-id -- {quote(name)}"
+            remedy = (
+                f"If it is the same user, give MinIO's secret to `{command}`. Then `dynamo key "
+                "import` adds its policies."
+            )
+            raise KeyRevoked(key.id, bucket, remedy)
         try:
             await keys.create(key, replace(imported, imported_secret=sealed_secret))
         except BucketExists:

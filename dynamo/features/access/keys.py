@@ -29,6 +29,7 @@ from dynamo.errors import (
 )
 from dynamo.features.access.key_audit import KeyChangeRecorder
 from dynamo.features.access.rules.access_table import AccessTable
+from dynamo.features.access.rules.acl import GROUPS
 from dynamo.features.access.rules.bucket_rules import rules_of
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,
@@ -47,7 +48,7 @@ from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.requests import Attempt, never_disconnects
-from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import ADMIN, FIRST_KEY_ENTRY, FORMER_ADMIN
 from dynamo.ops.cluster.roster import list_all_members
 from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
@@ -80,19 +81,23 @@ class KeyExists(CallersFault):
         )
 
 
+_REUSE_REMEDY = (
+    "Choose another ID. To give the same user the ID back, add --reuse-id (`reuse_id` in the API). "
+    "To replace the secret of a key, use `dynamo key rotate` instead of revoking it."
+)
+
+
 class KeyRevoked(CallersFault):
     code = "key_revoked"
     http_status = 409
 
-    def __init__(self, key_id: str, bucket: str = "") -> None:
+    def __init__(self, key_id: str, bucket: str = "", remedy: str = _REUSE_REMEDY) -> None:
         """`bucket` names the ID although this cluster has never had the key."""
         self.subject = bucket
         state = f"is gone, but the bucket {bucket!r} still names it" if bucket else "was revoked"
         super().__init__(
             f"The access key {key_id!r} {state}. A new key with its ID would own its buckets, "
-            "and get what policies and ACLs allow it. Choose another ID. To give the same user the "
-            "ID back, add --reuse-id (`reuse_id` in the API). To replace the secret of a key, use "
-            "`dynamo key rotate` instead of revoking it."
+            f"and get what policies and ACLs allow it. {remedy}"
         )
 
 
@@ -214,11 +219,19 @@ class AccessKeyManager:
         """Raise `KeyRevoked`, also if a bucket was restored without this key, and names it."""
         if is_revoked:
             raise KeyRevoked(key_id)
-        for bucket in self.buckets.table.live.values():
-            rules = rules_of(bucket)
-            principals = rules.policy.key_ids if rules.policy else ()
-            if key_id in (self.table.owner_of(bucket), *rules.acl.grantees, *principals):
-                raise KeyRevoked(key_id, bucket.name)
+        if bucket := self.find_bucket_naming(key_id):
+            raise KeyRevoked(key_id, bucket)
+
+    def find_bucket_naming(self, key_id: str) -> str:
+        """Return the name of a bucket that would treat a new key with this ID as known, or ""."""
+        buckets = self.buckets.table.live.values()
+        return next((bucket.name for bucket in buckets if key_id in self.list_named(bucket)), "")
+
+    def list_named(self, bucket: Bucket) -> set[str]:
+        """Return the IDs of a bucket's owner, and of the keys in its ACL and its policy."""
+        rules = rules_of(bucket)
+        principals = rules.policy.key_ids if rules.policy else ()
+        return {self.table.owner_of(bucket), *(rules.acl.grantees - GROUPS), *principals} - {""}
 
     def _require_same_key(self, new_key: NewKey, key: StoredKey) -> None:
         """Raise unless an existing key is usable with the secret of `new_key`."""

@@ -18,7 +18,7 @@ from dynamo.features.access.imported_keys import (
     import_key,
     set_inherited_policy,
 )
-from dynamo.features.access.keys import AccessKeyManager, KeyExists, NewKey, NoSuchKey
+from dynamo.features.access.keys import AccessKeyManager, KeyExists, KeyRevoked, NewKey, NoSuchKey
 from dynamo.features.access.keys_api import KEY_ID, read_expiry_ms
 from dynamo.features.access.permissions import access_of, object_permissions
 from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX
@@ -179,7 +179,7 @@ class PoliciesApi:
         path=KEY_ID,
         body=_KeyImportJson,
         responses={200: ImportResult},
-        errors=(KeyExists, PolicyError),
+        errors=(KeyExists, KeyRevoked, PolicyError),
     )
     async def import_minio_key(self, request: Request, key_id: str) -> HttpResponse:
         """Create or update a key that is enabled in MinIO. Changes made here are kept."""

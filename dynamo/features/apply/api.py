@@ -77,6 +77,9 @@ class ApplyApi:
                 survey.public_acls.append(bucket.name)
             if is_open:
                 survey.public_buckets.append(bucket.name)
+            for key_id in sorted(self.keys.list_named(bucket)):
+                if key_id not in self.keys.table.keys:
+                    survey.absent_keys.setdefault(key_id, []).append(bucket.name)
             if settings := list(_list_other_settings(bucket)):
                 survey.other_settings[bucket.name] = settings
         survey.initial_keys = sorted(filter(self._is_initial, self.keys.table.keys))

@@ -24,11 +24,7 @@ def read_state(client: NodeClient, declaration: Declaration, now: float) -> Stat
     """Read the state. Only a majority can confirm that a bucket or a key is absent."""
     # This fails early without the admin token, or without a majority.
     _check_new_key(client, {})
-    refusals = {}
-    for key in declaration.keys.values():
-        code = _check_new_key(client, {"id": key.name, "secret": key.secret})
-        if code == "key_revoked" or (code and key.secret):
-            refusals[key.name] = code
+    refusals = _read_refusals(client, declaration)
     buckets = {}
     for name in declaration.list_named_buckets():
         if (bucket := _get_optional(client, make_path("buckets", name))) is not None:
@@ -54,17 +50,40 @@ def read_state(client: NodeClient, declaration: Declaration, now: float) -> Stat
     deleted_buckets = []
     if declaration.buckets.keys() - buckets.keys():
         deleted_buckets = client.request("GET", "/v1/deleted-buckets").json()["buckets"]
+    survey = _read_survey(client)
+    returning_keys = [
+        name
+        for name, code in refusals.items()
+        if code == ID_IN_BUCKET and _covers(declaration, name, survey.absent_keys.get(name, []))
+    ]
     return State(
         buckets,
         keys,
         {bucket["name"] for bucket in deleted_buckets},
-        refusals,
+        {name: code for name, code in refusals.items() if name not in returning_keys},
         creators,
         named_keys,
-        _read_survey(client),
+        survey,
+        returning_keys,
         is_open=client.request("GET", "/v1/access").json()["access"] == "open",
         now=now,
     )
+
+
+def _read_refusals(client: NodeClient, declaration: Declaration) -> dict[str, str]:
+    refusals = {}
+    for key in declaration.keys.values():
+        code = _check_new_key(client, {"id": key.name, "secret": key.secret})
+        if code == "key_revoked" or (code and key.secret):
+            refusals[key.name] = code
+    return refusals
+
+
+def _covers(declaration: Declaration, key_id: str, buckets: list[str]) -> bool:
+    """Return True if the file declares each of these buckets, or grants the key access to it."""
+    granted = {grant.bucket for grant in declaration.keys[key_id].grants}
+    has_all = ALL_BUCKETS in granted or granted.union(declaration.buckets).issuperset(buckets)
+    return bool(buckets) and has_all
 
 
 def read_whole_state(client: NodeClient) -> State:

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from dynamo.kernel.model.bucket import BucketProperties
-from tests.features.access.policies import allow, document
+from tests.features.access.policies import allow, document, write_export
 from tests.features.apply.application import SECRET, list_writes
 from tests.support.s3_commands import CommandedS3Cluster
 
@@ -119,3 +119,50 @@ def test_id_that_a_restored_bucket_names_needs_the_option_too(store, role):
     assert (result.exit_code, "A bucket still names" in result.stderr) == (1, True)
     store.succeed("key make other --id gon")
     store.succeed("key make new --id gone --reuse-id")
+
+
+def restore_buckets(store: CommandedS3Cluster, *names: str) -> None:
+    coordinator = store.cluster.nodes["n1"].coordinator
+    for name in names:
+        store.cluster.run(coordinator.create_bucket(name, BucketProperties(owner="gone")))
+
+
+@pytest.mark.parametrize(
+    ("buckets", "grants", "is_created"),
+    [
+        ("one: {}, two: {}", "", True),
+        ("one: {}", "two/a/", True),
+        ("", "'*'", True),
+        ("one: {}", "photos", False),
+        ("", "two", False),
+    ],
+)
+def test_apply_returns_an_id_if_the_file_covers_its_buckets(store, buckets, grants, is_created):
+    restore_buckets(store, "one", "two")
+    text = f"buckets: {{{buckets}}}\nkeys: {{gone: {{secret_env: APP_SECRET, read: [{grants}]}}}}"
+    result = store.dynamo("apply -", text, APP_SECRET=SECRET)
+    assert result.exit_code == (0 if is_created else 1), result.output
+    assert ("regain what the bucket two allows" in result.output) == is_created
+    assert store.s3("GET", "/two", token=f"gone.{SECRET}").status == (200 if is_created else 403)
+
+
+def test_apply_does_not_return_a_revoked_id(store):
+    assert store.s3("PUT", "/sales", token=APP).status == 200
+    store.succeed("key rm app --yes")
+    text = "keys: {app: {secret_env: APP_SECRET, read: [sales]}}"
+    assert "It was revoked" in store.dynamo("apply -", text, APP_SECRET=SECRET).stderr
+    assert store.s3("GET", "/sales", token=APP).status == 403
+
+
+def test_import_skips_an_id_that_a_restored_bucket_names_until_it_is_given_back(store, tmp_path):
+    restore_buckets(store, "old")
+    users = {name: {"secretKey": SECRET, "status": "enabled"} for name in ("gone", "fresh")}
+    parts = ("policies", "groups", "svcaccts", "user_mappings", "group_mappings")
+    write_export(tmp_path / "iam.zip", {"users": users} | {part: {} for part in parts})
+    line = f"key import {tmp_path / 'iam.zip'} --yes"
+    result = store.dynamo(line)
+    assert (result.exit_code, "1 created, 1 failed" in result.stderr) == (1, True)
+    assert store.s3("GET", "/old", token=f"gone.{SECRET}").status == 403
+    store.succeed(result.stderr.partition("secret to `dynamo ")[2].partition("`")[0], SECRET)
+    assert "1 unchanged, 1 updated" in store.dynamo(line).stderr
+    assert store.s3("GET", "/old", token=f"gone.{SECRET}").status == 200

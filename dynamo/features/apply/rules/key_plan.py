@@ -38,6 +38,7 @@ from dynamo.features.apply.rules.steps import (
     Step,
     make_path,
 )
+from dynamo.text.phrases import render_names
 
 
 @attrs.frozen
@@ -93,10 +94,12 @@ class KeyPlanner:
         if any(map(self.state.can_admit_any_key, self.changed_policies)):
             # A bucket policy can deny the key only once it exists.
             first_policy = SUSPENSION
+        is_returning = key.name in self.state.returning_keys
+        buckets = self.state.survey.absent_keys[key.name] if is_returning else []
         if first_policy == policy:
-            yield _create_key(key, document, changes)
+            yield _create_key(key, document, changes, buckets)
         else:
-            yield _create_key(key, first_policy, [])
+            yield _create_key(key, first_policy, [], buckets)
             yield _set_policy(Phase.PERMISSIONS, key, changes, document)
 
     def _plan_policy(self, key: Entry, existing: Json) -> Iterator[Step]:
@@ -203,7 +206,10 @@ def _explain_skip(key: Entry, state: State) -> str:
             "replace the secret of a key, use `dynamo key rotate` instead of revoking it."
         )
     if refusal == ID_IN_BUCKET:
-        return f"A bucket still names a former key with its ID. Give it a new ID. {reuse}"
+        buckets = render_names(state.survey.absent_keys.get(key.name, []))
+        return (
+            f"A bucket still names a former key with its ID: {buckets}. Give it a new ID. {reuse}"
+        )
     if refusal == "key_exists":
         return (
             "It has another secret in the cluster. Provide that one, or replace it with "
@@ -242,7 +248,8 @@ def _probe(policy: Json | None) -> Json | None:
     return policy and {"key_policy": encode_policy(policy)}
 
 
-def _create_key(key: Entry, policy: Json | None, changes: list[Change]) -> Step:
+def _create_key(key: Entry, policy: Json | None, changes: list[Change], buckets: list[str]) -> Step:
+    """`buckets` already name the key's ID."""
     body = {
         "id": key.name,
         "name": key.settings.get("name", key.name),
@@ -250,10 +257,11 @@ def _create_key(key: Entry, policy: Json | None, changes: list[Change]) -> Step:
         "create_buckets": key.settings.get("create_buckets", False),
         "expires": key.settings.get("expires"),
         "policy": policy and encode_policy(policy),
-        "reuse_id": False,
+        "reuse_id": bool(buckets),
     }
     title = "create, with permission to create buckets" if body["create_buckets"] else "create"
     lines = [Change(title)]
+    lines += (Change(f"regain what the bucket {name} allows this ID") for name in buckets)
     if body["expires"]:
         lines.append(describe_change("expires", None, body["expires"]))
     return Step(Phase.RESTRICTIONS, key, lines + changes, "POST", "/v1/keys", body, _probe(policy))

@@ -47,6 +47,9 @@ class State:
     """
 
     survey: AccessSurvey = attrs.field(factory=AccessSurvey)
+    returning_keys: Collection[str] = ()
+    """The new keys whose IDs are named by restored buckets, each of which the file covers."""
+
     is_open: bool = False
     now: float = 0.0
     """Unix time."""

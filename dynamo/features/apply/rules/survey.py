@@ -20,6 +20,9 @@ class AccessSurvey(msgspec.Struct):
     initial_keys: list[str] = []
     """The IDs of the cluster's first key and of its bootstrap keys."""
 
+    absent_keys: dict[str, list[str]] = {}
+    """For each ID without a key, the buckets that name it as owner, or in their ACL or policy."""
+
     other_settings: dict[str, list[str]] = {}
     """The names of the settings that a file cannot declare, for each bucket that has any."""
 
