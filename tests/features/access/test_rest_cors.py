@@ -120,7 +120,10 @@ def test_a_rule_does_not_lift_the_other_guards(store):
 def test_responses_vary_by_origin_also_without_one(store):
     allow(store, "GET")
     for headers in ({}, PAGE, {"Origin": "null"}, {"If_None_Match": "*"}):
-        assert store.visit("GET", store.link(), **headers).headers["vary"].count("Origin") == 1
+        answer = store.visit("GET", f"{FILES}/a", Authorization=f"Bearer {OWNER}", **headers)
+        assert answer.headers["vary"].count("Origin") == 1
+        vary = store.visit("GET", store.link(), **headers).headers["vary"]
+        assert vary == "*" or vary.count("Origin") == 1  # An open node does not sign links.
 
 
 @pytest.mark.parametrize("access", ["keys", "open"])
