@@ -91,6 +91,8 @@ class EnforcedRequestAccess(RequestAccess):
         self._context = LazyClientContext(self._request_ref, request.head.fields, client)
         self._s3_action = s3_action
         self._may_be_proxy = request.is_forwarded and request.source.is_proxy
+        if self._may_be_proxy and request.source.address == getattr(request.client, "host", ""):
+            state.proxy_problems.last_forwarder = request.source.address
         self.kind = client.kind
         self.key_id = client.key_id or ""
         if client.session is not None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain, islice
+from shlex import quote
 from typing import Protocol
 
 import attrs
@@ -16,12 +17,13 @@ from dynamo.features.access.rules.claim_review import ClaimQualifierLookup, Poli
 from dynamo.features.access.rules.entries import ALL_BUCKETS, KeyPolicy
 from dynamo.features.access.rules.grant_review import is_raw_prefix
 from dynamo.features.access.rules.identity_policy import validate_policy
+from dynamo.features.access.rules.named_uploaders import list_named_uploaders
 from dynamo.features.access.rules.old_formats import CORRECTED_SUMMARY, list_changed_semantics
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.policy_review import list_warnings
 from dynamo.features.access.rules.statements import Policy
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
-from dynamo.text.phrases import format_count
+from dynamo.text.phrases import format_count, render_names
 
 PROBLEMS_MAX = 100
 FINDINGS_MAX = 5
@@ -64,10 +66,24 @@ class PolicyProblemSource:
             policy: cache[policy] if policy in cache else list(_review_policy(*policy, claims))
             for policy in list_stored_policies(self.keys)
         }
-        problems = chain(_review_grants(self.keys), *self._problem_cache.values())
+        problems = chain(
+            _review_grants(self.keys), _review_uploaders(self.keys), *self._problem_cache.values()
+        )
         if self.issuers is not None:
             problems = chain(self.issuers.review_rules(), problems)
         return islice(problems, PROBLEMS_MAX)
+
+    def has_address_test(self) -> bool:
+        """Return True if the policy of any bucket or key mentions the client's address."""
+        policies = filter(None, (key.policy for key in self.keys.table.keys.values()))
+        texts = chain(
+            (
+                bucket.properties.document(POLICY)
+                for bucket in self.keys.buckets.table.live.values()
+            ),
+            (text for each in policies for text in (each.session, *dict(each.documents).values())),
+        )
+        return any("aws:sourceip" in text.lower() for text in texts)
 
     def review_claims(self, key_id: str, policy: KeyPolicy) -> list[str]:
         """Return the warnings about a key's policy that depend on issuers and other keys."""
@@ -129,6 +145,39 @@ def _review_grants(keys: AccessKeyManager) -> Iterator[Problem]:
                 "Where a folder is meant, allow it with a final slash, and disallow the old "
                 "prefix. Otherwise add --raw-prefix to your scripts. This lists the grants.",
                 "dynamo key ls",
+            ),
+        ),
+    )
+
+
+def _review_uploaders(keys: AccessKeyManager) -> Iterator[Problem]:
+    """Yield one note for all buckets, so that it cannot crowd out the others."""
+    buckets = (bucket for bucket in keys.buckets.table.live.values() if bucket.properties.documents)
+    uploaders = {b.name: ids for b in buckets if (ids := list_named_uploaders(keys.table, b))}
+    if not uploaders:
+        return
+    bucket = min(uploaders)
+    key_id = uploaders[bucket][0]
+    yield Problem(
+        "named_uploaders",
+        "note",
+        "",
+        f"The policy of {render_names(sorted(uploaders))} names an uploader without a grant, such "
+        f"as the key {key_id!r} in {bucket!r}.",
+        "Its new uploads belong to the bucket's owner. The owner, keys with a read grant, and all "
+        "whom the policy or `public` lets read can read them, even with a private ACL. The "
+        "uploader can read them only as one of those.",
+        (
+            Remedy(
+                "If that is intended, nothing needs to change. A write grant ends this note, but "
+                "also lets the key replace and delete files.",
+                f"dynamo key allow {quote(key_id)} --write {quote(bucket)}",
+            ),
+            Remedy(
+                "So does the object ownership BucketOwnerEnforced. It turns ACLs off, and opens "
+                "earlier uploads to the same readers.",
+                f"aws s3api put-bucket-ownership-controls --bucket={quote(bucket)} "
+                "--ownership-controls='Rules=[{ObjectOwnership=BucketOwnerEnforced}]'",
             ),
         ),
     )

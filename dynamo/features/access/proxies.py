@@ -1,6 +1,6 @@
 """Keeps a proxy from publishing a node that is open only because it listens on loopback.
 
-`dynamo doctor` reports the proxies whose requests a node has refused since it started.
+`dynamo doctor` reports the proxies that a node has met since it started, if it may refuse them.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ _SET_ACCESS = (
 )
 _LIST_PROXY = Remedy(
     "If that address is the store's own proxy, add it to `http.trusted_proxies` on each node, and "
-    "let it set X-Forwarded-For. Never list a client: any client can send the headers of a proxy."
+    "let it set X-Forwarded-For. The policy must then name the clients' addresses. Never list a "
+    "client: any client can send the headers of a proxy."
 )
 
 
@@ -40,6 +41,12 @@ class ProxyProblemSource:
     unlisted_proxy: str = ""
     """The last proxy whose client was refused something that a policy allows the proxy itself."""
 
+    last_forwarder: str = ""
+    """The last peer that has forwarded a request without a client's address that is believed."""
+
+    has_address_test: Callable[[], bool] = bool
+    """Returns True if a stored policy tests the client's address."""
+
     def problems(self) -> Iterator[Problem]:
         if self.has_refused_proxy:
             says = f"{self.node} refuses requests through a proxy, because `access` is not set."
@@ -48,6 +55,13 @@ class ProxyProblemSource:
         if self.unlisted_proxy:
             says = f"{self.node} has refused a request that {self.unlisted_proxy} forwarded."
             means = "A policy tests the client's address or TLS, which that proxy cannot vouch for."
+            yield Problem("proxy_unlisted", "note", self.node, says, means, (_LIST_PROXY,))
+        elif self.last_forwarder and self.has_address_test():
+            says = f"{self.node} gets requests that {self.last_forwarder} has forwarded."
+            means = (
+                "A policy tests the client's address, which that proxy cannot vouch for. No Allow "
+                "and no Deny for a network reaches its clients."
+            )
             yield Problem("proxy_unlisted", "note", self.node, says, means, (_LIST_PROXY,))
 
 

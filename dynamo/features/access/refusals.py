@@ -73,7 +73,7 @@ def explain_unlisted_proxy(
         "A policy depends on the client's address or its use of TLS, but this request came through "
         "a proxy that the node does not trust to report them. If it is the store's own proxy, add "
         "its address to `http.trusted_proxies` on each node, and let it set X-Forwarded-For. "
-        "Otherwise connect directly.",
+        "The policy must then name the clients' addresses. For any other proxy, connect directly.",
     )
 
 
@@ -88,6 +88,9 @@ def explain_refusal(authorizer: Authorizer, operation: AccessOperation) -> Acces
             activity = "list the versions of this file"
         elif _lacks_only_final_slash(authorizer, operation):
             return denial_error(authorizer.client, f"list {path!r}, only the folder {path + '/'!r}")
+        elif folder_permission := _describe_folder_permission(authorizer, operation):
+            needs = f"a final slash, and {folder_permission}"
+            return denial_error(authorizer.client, f"list {path!r}", needs)
         else:
             activity = f"list {path!r}"
     permission = describe_missing_permission(authorizer.table, operation)
@@ -105,6 +108,16 @@ def explain_refused_creation(authorizer: Authorizer, creation: AccessOperation) 
 
 
 def _lacks_only_final_slash(authorizer: Authorizer, listing: AccessOperation) -> bool:
+    return authorizer.is_allowed(_add_final_slash(listing))
+
+
+def _describe_folder_permission(authorizer: Authorizer, listing: AccessOperation) -> str | None:
+    """Advise a folder where only a grant for the whole bucket would cover the prefix."""
+    if "/" in listing.key or listing.arguments.prefix != listing.key:
+        return None
+    return describe_missing_permission(authorizer.table, _add_final_slash(listing))
+
+
+def _add_final_slash(listing: AccessOperation) -> AccessOperation:
     folder = f"{listing.key}/"
-    arguments = replace(listing.arguments, prefix=folder)
-    return authorizer.is_allowed(replace(listing, key=folder, arguments=arguments))
+    return replace(listing, key=folder, arguments=replace(listing.arguments, prefix=folder))

@@ -55,6 +55,7 @@ class AccessControl:
             kernel.env.in_thread,
         )
         self.policy_problems = PolicyProblemSource(self.keys)
+        self.proxy_problems.has_address_test = self.policy_problems.has_address_test
         self.security = CredentialSchemes(is_open=not self.requires_keys)
         self.credentials = Credentials(
             self.keys,

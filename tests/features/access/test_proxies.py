@@ -144,6 +144,7 @@ def test_the_refusal_of_a_link_names_the_setting_and_so_does_the_doctor(store):
     assert store.visit("GET", link).status == 200
     answer = store.visit("GET", link, **FORWARDED)
     assert (answer.status, b"`http.trusted_proxies`" in answer.body) == (403, True)
+    assert b"The policy must then name the clients" in answer.body
     store.cluster.pass_time(10)
     assert list_problems(store.rest("GET", "/v1/problems"))["proxy_unlisted"] == "note"
 
@@ -162,3 +163,22 @@ def test_a_listed_proxy_must_report_a_client_that_is_no_proxy():
     assert read_statuses(store, {}) == read_statuses(store, FORWARDED) == {200}
     assert read_statuses(store, {"X-Real-IP": "203.0.113.7"}) == {403}
     assert read_statuses(store, {"X-Forwarded-For": "203.0.113.7, 192.0.2.7"}) == {403}
+
+
+@pytest.mark.parametrize(("listed", "has_note"), [([], True), (["127.0.0.1"], False)])
+def test_the_doctor_names_an_unlisted_proxy_before_any_refusal(listed, has_note):
+    store = LinkedStore(http={"trusted_proxies": listed})
+
+    def is_named():
+        store.cluster.pass_time(10)
+        return "proxy_unlisted" in list_problems(store.rest("GET", "/v1/problems"))
+
+    for headers in FORWARDED, {"X-Forwarded-For": "10.0.0.1, 192.0.2.7"}:
+        assert read_statuses(store, headers, OWNER) == {200}
+    assert not is_named()
+    set_policy(store, "Deny", {"IpAddress": OTHER_NETWORK})
+    assert is_named() == has_note
+    store.s3("DELETE", "/box?policy", token=OWNER)
+    assert not is_named()
+    store.make_key("app", id="app", policy=make_policy("Allow", {"IpAddress": OTHER_NETWORK}))
+    assert is_named() == has_note

@@ -174,3 +174,11 @@ def test_a_wrong_signature_names_the_signed_headers_without_their_values(store):
     assert "rewritten" not in message
     link = signer.link("GET", "/box/a", now).replace("Headers=host", "Headers=host%3B%1B%3C")
     assert store.ask("GET", link).text("Message").endswith("has signed host and \\x1b<.")
+
+
+def test_the_advice_for_a_prefix_without_a_slash_is_not_the_whole_bucket(store):
+    message = store.refusal("GET /box?prefix=customer-17")
+    assert "a final slash, and the read permission" in message
+    assert "--read box/customer-17/`" in message
+    store.follow(message)
+    assert store.as_app("GET /box?prefix=customer-17/").status == 200

@@ -11,6 +11,7 @@
 - `bucket_rules`, `acl`: a bucket's access settings
 - `bucket_policy`, `statements`, `policy_review`: parse policies, evaluate them, and find mistakes
 - `caching`: finds the anonymous operations that a policy limits by address, header or time
+- `named_uploaders`: finds the keys that may upload only because a bucket policy names them
 - `old_formats`: finds stored statements whose meaning has been corrected
 - `identity_policy`, `minio_rules`: key policies, and MinIO's semantics for imported ones
 - `service_accounts`: finds and names the service accounts of a MinIO user
