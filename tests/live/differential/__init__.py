@@ -6,7 +6,7 @@ required packages must not differ at all. docs/internals/testing.md says how to 
     outcomes          records what a case did, and compares two records
     exceptions.toml   the permitted differences, each with the wrong result that it corrects
     corrections       the same for seeded jobs and restores, as predicates
-    node              a node of one build, and a client that sends requests unchanged
+    node              a node of one build, and a client that sends requests in its spelling
     operations        the requests of real clients
     extras            parameters, headers, elements and fields to add to them
     callers           the kinds of access keys

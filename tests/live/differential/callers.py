@@ -49,7 +49,7 @@ class Caller:
         for grant in self.grants:
             node.administer(f"PUT /v1/buckets/{bucket}/keys/{bucket}", grant)
         if self.public:
-            node.require(api_request(f"PUT /v1/buckets/{bucket}", {"public": self.public}))
+            node.require(api_request(f"PATCH /v1/buckets/{bucket}", {"public": self.public}))
         if self.key_policy:
             policy = json.loads(_render_policy(self.key_policy, bucket))
             node.administer(f"PUT /v1/keys/{bucket}/policy", policy)

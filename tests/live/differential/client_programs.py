@@ -122,6 +122,18 @@ def merge_in_threads(client):
     return list(merge(sibling.data for sibling in client.get("app", "cart").siblings))
 
 
+def delete_a_bucket(client):
+    client.create_bucket("scratch", quorum="strict")
+    client.put("scratch", "file", b"text")
+    refusal = None
+    try:
+        client.delete_bucket("scratch")
+    except Failure as failure:
+        refusal = failure.code
+    status = client.request("GET", "/v1/buckets/scratch", accept=(404,)).status
+    return {"refusal": refusal, "is_kept": status == 200}
+
+
 def main():
     results = {}
     with Client(NODES) as client:
@@ -136,13 +148,15 @@ def main():
             share_a_file_between_processes,
             count_in_threads,
             merge_in_threads,
+            delete_a_bucket,
         ):
             try:
                 results[program.__name__] = {"result": program(client)}
             except Exception:
                 results[program.__name__] = {"error": traceback.format_exc()}
-        client.delete_bucket("app")
-        client.delete_bucket("strict")
+        for bucket in ("app", "strict", "scratch"):
+            # Unlike `recursive`, every build takes `purge`.
+            client.request("DELETE", f"/v1/buckets/{bucket}?purge=true", accept=(404,))
     print(json.dumps(results))
 
 

@@ -1,4 +1,7 @@
-"""A node of one build, and a blocking client that sends requests without correcting them."""
+"""A node of one build, and a blocking client that sends requests without correcting them.
+
+Only the change and the delete of a bucket are translated, for a build that spells them otherwise.
+"""
 
 from __future__ import annotations
 
@@ -6,11 +9,13 @@ import base64
 import hashlib
 import json
 import os
+import re
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
+from functools import cached_property
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -75,6 +80,8 @@ class Node:
 
     def send(self, request: ClientRequest, key: str = ROOT_KEY) -> Answer:
         """`key` is `ID.SECRET`, `ID.SECRET.TOKEN`, the admin token, or "" for no credentials."""
+        if re.fullmatch("/v1/buckets/[^/]+", request.path) and not self._has_bucket_patch:
+            request = _spell_as_before_1_0(request)
         headers = {name.lower(): value for name, value in request.headers.items()}
         body = request.body
         if request.fields:
@@ -96,6 +103,11 @@ class Node:
 
     def administer(self, line: str, body: Any = None) -> Answer:
         return self.require(api_request(line, body), ADMIN_TOKEN)
+
+    @cached_property
+    def _has_bucket_patch(self) -> bool:
+        paths = self.administer("GET /openapi.json").json()["paths"]
+        return "patch" in paths["/v1/buckets/{bucket}"]
 
     @property
     def environment(self) -> dict[str, str]:
@@ -126,6 +138,16 @@ class Node:
             text=True,
         ) as loop:
             yield run
+
+
+def _spell_as_before_1_0(request: ClientRequest) -> ClientRequest:
+    """Return the request with which an earlier build changes or deletes a bucket."""
+    if request.method == "PATCH":
+        return attrs.evolve(request, method="PUT")
+    if request.method == "DELETE":
+        query = tuple(pair for pair in request.query if pair != ("recursive", "true"))
+        return attrs.evolve(request, query=query)
+    return request
 
 
 def _authenticate(request: ClientRequest, key: str) -> tuple[str, Mapping[str, str]]:

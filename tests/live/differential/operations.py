@@ -12,7 +12,7 @@ import botocore.serialize
 import botocore.session
 from attrs import evolve
 
-from tests.live.differential.node import ClientRequest
+from tests.live.differential.node import ClientRequest, api_request
 
 BUCKET = "BUCKET"
 UPLOAD = "UPLOAD"
@@ -113,7 +113,8 @@ OPERATIONS = {name: s3_request(name, **arguments) for name, arguments in _ARGUME
     "v1-get": _api("GET", f"{_V1}/objects/doc"),
     "v1-put": _api("PUT", f"{_V1}/objects/doc", body=b"new"),
     "v1-delete": _api("DELETE", f"{_V1}/objects/doc"),
-    "v1-delete-bucket": _api("DELETE", _V1),
+    "v1-publish": api_request(f"PATCH {_V1}", {"public": "read"}),
+    "v1-delete-bucket": _api("DELETE", _V1, (("recursive", "true"),)),
     "form-read": _api("POST", "/read/file/", fields=_FILE),
     "form-update": _api("POST", "/update/file/", fields={**_FILE, "file": b"new"}),
     "form-delete": _api("POST", "/delete/file/", fields=_FILE),
@@ -124,3 +125,9 @@ OPERATIONS |= {
     for name in ("GetObject", "PutObject", "DeleteObject", "UploadPart", "v1-get", "v1-put")
 }
 OPERATIONS["anonymous-ListObjectsV2"] = evolve(OPERATIONS["ListObjectsV2"], credentials="none")
+
+OLD_SPELLINGS = {
+    "v1-publish": evolve(OPERATIONS["v1-publish"], method="PUT"),
+    "v1-delete-bucket": evolve(OPERATIONS["v1-delete-bucket"], query=()),
+}
+"""The requests for these operations before 1.0.0. Every build gets them unchanged."""

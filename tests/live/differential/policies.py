@@ -50,7 +50,6 @@ _REQUESTS = {
     "v1-link": api_request("POST /v1/links", {"bucket": BUCKET, "key": "doc"}),
     "v1-grant": api_request(f"PUT {_V1}/keys/other", {"right": "read"}),
     "v1-revoke": api_request(f"DELETE {_V1}/keys/other"),
-    "v1-publish": api_request(f"PUT {_V1}", {"public": "read"}),
 }
 _LAST = (
     ".*(DeleteObjects?|-delete)",
