@@ -92,6 +92,8 @@ _CONDITIONS = (
 def run_policies(node: Node) -> dict[str, Outcome]:
     make_key(node, "other")
     callers = [*list_callers(["dir/"]), *_draw_callers(Random(SEED))]
+    uploads = allow("PutObject", f"{BUCKET}/*") | {"Principal": {"AWS": BUCKET}}
+    callers.append(("key that the bucket policy lets upload", Caller(bucket_policy=[uploads])))
     return {
         case: _run_case(node, f"case-{number}", caller)
         for number, (case, caller) in enumerate(callers)
