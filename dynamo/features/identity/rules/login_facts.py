@@ -16,6 +16,10 @@ from dynamo.features.access.rules.people import DIGEST_BYTES, TOKEN_GROUPS, dige
 _SMALL_CLAIM_CHARS = 256
 """Smaller claims keep their text, which variables need."""
 
+_PACKED_EXCESS_BYTES = 240
+"""Claims that exceed a token's room by more become digests, and are not packed. Another limit would
+change which conditions match, and so who has access."""
+
 _COUNT_MAX = 0x1F
 _PACKED_VALUE = re.compile(r"([\x00-\x1f]+)([^\x00-\x1f]*)")
 
@@ -44,8 +48,11 @@ _decoder = msgspec.msgpack.Decoder(LoginFacts)
 
 def encode_facts(facts: LoginFacts, salt: str, bytes_max: int) -> bytes:
     """Keep as much of the claims as fits. The result is longer only if it has no claim."""
+    # The groups that UserInfo adds must not displace those of the token.
+    excess_bytes = bytes_max if TOKEN_GROUPS in facts.claims else _PACKED_EXCESS_BYTES
+    packable_bytes = bytes_max + excess_bytes
     for kept_facts in _shorten_claims(facts, salt):
-        data = _compress_facts(kept_facts, bytes_max)
+        data = _compress_facts(kept_facts, bytes_max, packable_bytes)
         if len(data) <= bytes_max:
             break
     # The last step may have made room for the text that an earlier one gave up.
@@ -56,7 +63,7 @@ def encode_facts(facts: LoginFacts, salt: str, bytes_max: int) -> bytes:
                 claims={**kept_facts.claims, name: facts.claims[name]},
                 digests={key: value for key, value in kept_facts.digests.items() if key != name},
             )
-            longer_data = _compress_facts(longer_facts, bytes_max)
+            longer_data = _compress_facts(longer_facts, bytes_max, packable_bytes)
             if len(longer_data) <= bytes_max:
                 kept_facts = longer_facts
                 data = longer_data
@@ -94,16 +101,17 @@ def _sort_by_size(facts: LoginFacts) -> list[str]:
     return sorted(facts.claims, key=lambda name: sum(map(len, facts.claims[name])))
 
 
-def _compress_facts(facts: LoginFacts, bytes_max: int) -> bytes:
+def _compress_facts(facts: LoginFacts, bytes_max: int, packable_bytes: int) -> bytes:
     """Compress without loss. Use the cheapest method whose result fits."""
     data = zlib.compress(msgspec.msgpack.encode(facts))
     if not (facts.claims and bytes_max < len(data) < 2 * bytes_max):
         return data
+    may_pack = len(data) <= packable_bytes
     name = _sort_by_size(facts)[-1]
     claims = dict(facts.claims)
     values = tuple(sorted(claims.pop(name)))
     data = _compress_tightly(replace(facts, claims={**claims, name: values}), values)
-    if len(data) <= bytes_max:
+    if len(data) <= bytes_max or not may_pack:
         return data
     text = "".join(_pack_values(values))
     if tuple(_unpack_values(text)) != values:  # A value has control characters.
