@@ -143,6 +143,7 @@ async def test_a_node_that_skips_a_release_harms_no_other(tmp_path: Path) -> Non
         status = await deferToThread(run_command, "status", url=cluster["n1"].url)
         assert status.exit_code != 0
         assert "Then restart n1." in " ".join(status.output.split())
+        assert "cluster.partitions" not in status.output
         await cluster.check("n2", "n3", "n4")
         await cluster.write("n2", "alone")
 

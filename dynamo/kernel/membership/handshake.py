@@ -99,7 +99,8 @@ class Handshakes:
 
     def update_member(self, member: MemberRecord, *, appeared: bool) -> PeerState:
         """Apply a gossip update to the peer table, and start a handshake if one is needed."""
-        peer = self._peers.update_member(member, appeared=appeared)
+        # After the stop, no handshake would restore what an appearance resets.
+        peer = self._peers.update_member(member, appeared=appeared and not self._stopped)
         # A member that has refuted a suspicion needs a new handshake.
         is_cleared = peer.health is PeerHealth.SUSPECTED and member.liveness is Liveness.ALIVE
         has_changed = is_cleared or peer.is_missing_actor or peer.has_other_disks

@@ -73,6 +73,8 @@ def test_a_node_among_older_ones_withdraws_and_leaves_them_unharmed() -> None:
     assert "runs release 0.13, which is too old" in reason
     assert UPGRADE_ADVICE in reason
     assert cluster.nodes["n1"].liveness()["n3"] == "left"
+    n3.view.handshakes.update_member(n3.view.record("n1"), appeared=True)
+    assert len(n3.view.peers.refused()) == 2
     assert_served(cluster, "n1", "n2")
 
     for name in ("n3", "n1", "n2"):
