@@ -51,7 +51,8 @@ def test_the_example_fills_in_the_compose_file(tmp_path: Path) -> None:
     example["JOIN_ONLY"] = "true"
     text = (CONF / "compose/compose.yaml").read_text()
     filled = re.sub(r"\$\{(\w+)[^}]*\}", lambda name: example[name[1]] or SECRET, text)
-    config = config_of(yaml.safe_load(filled)["services"]["node"]["environment"], tmp_path)
+    service = yaml.load(filled, yaml.BaseLoader)["services"]["node"]  # Variables are always text.
+    config = config_of(service["environment"], tmp_path)
     assert config.advertise.cluster == config.cluster.seeds[0]
     assert (config.node.name, config.access, config.cluster.secret) == ("n1", "keys", SECRET)
     assert config.cluster.join_only

@@ -7,7 +7,7 @@ from enum import Enum, auto
 import attrs
 
 from dynamo.bounds import backoff
-from dynamo.errors import Corrupt, DynamoError, StorageFull
+from dynamo.errors import Corrupt, DynamoError, NotReady, StorageFull
 from dynamo.features.compaction.rules import Usage
 from dynamo.text.quantities import DAY_S
 
@@ -28,7 +28,7 @@ class GaveWay(StorageFull):
         super().__init__("Uploads needed the space of its copy.")
 
 
-class FellBehind(DynamoError):
+class FellBehind(NotReady):
     """A copy was abandoned, because its last step would have blocked commits for too long."""
 
     def __init__(self) -> None:
