@@ -30,7 +30,7 @@ from dynamo.kernel.wire.member_certificates import member_common_name
 from dynamo.kernel.wire.request_signing import ANNOUNCED, ANNOUNCED_FROM, HEADER, TIME
 
 SECRET_MISMATCH = "has another cluster.secret, cluster.tls or cluster.name"
-SECRET_NOT_PROVEN = "has not proven that it has the cluster.secret"
+SECRET_NOT_PROVEN = "has another cluster.secret, or sends no proof of it"
 PEER_EXPIRED = "has an expired certificate or CA in cluster.tls"
 LOCALLY_EXPIRED = "rejects this node, whose certificate or CA in cluster.tls has expired"
 
