@@ -49,7 +49,6 @@ def test_where_shows_replicas_after_erasure_coding_is_switched_off() -> None:
 def test_status_reports_a_node_that_cannot_list_its_problems(
     failing_call: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Earlier releases answer 500 if one check fails."""
     cluster = CommandedCluster(2)
     assert cluster.dynamo("wait").exit_code == 0
     request = cluster.exchange
@@ -57,7 +56,7 @@ def test_status_reports_a_node_that_cannot_list_its_problems(
     def exchange(address: Any, data: bytes, timeout_s: float) -> Response:
         response = request(address, data, timeout_s)
         if data.startswith(b"GET /v1/cluster/health"):
-            return attrs.evolve(response, status=404)
+            return attrs.evolve(response, status=500)
         if data.startswith(b"GET /v1/problems" + (b" ", b"?")[failing_call]):
             return attrs.evolve(response, status=500)
         return response

@@ -79,7 +79,7 @@ def test_buckets_and_keys_change_within_two_seconds_and_the_bad_member_follows(k
     first, second = world.node("n2").coordinator, world.node("n3").coordinator
     for name in ("at-once", "later"):
         timed(first.put_bucket(name, BucketProperties()))
-        timed(second.put_bucket(name, BucketProperties(conflicts="latest")))
+        timed(second.put_bucket(name, BucketProperties(quorum="strict")))
         timed(first.delete_empty_bucket(name, FileExists(name, "")))
         key = timed(keys_of(world, "n3").make(name, None, create_buckets=False))
         timed(keys_of(world, "n2").revoke(key.id))
