@@ -186,7 +186,10 @@ def check_cluster(
     members = [m for m in cluster["members"] if is_in_ring(m) and m["name"] not in may_be_unready]
     pending_work = list_restart_blockers(cluster, drained_processes)
     if pending_work:
-        if cluster["change"] or any(process["hints"] for process in processes):
+        if not any(member["partitions"] for member in members):  # The node has no cluster yet.
+            asked = [member for member in members if member["name"] == cluster["node"]]
+            pending_work = _list_causes(session, cluster, asked) or pending_work
+        elif cluster["change"] or any(process["hints"] for process in processes):
             pending_work += _list_causes(session, cluster, members)
         return WaitState(response, escape_control_chars(" ".join(pending_work)))
     try:
@@ -212,7 +215,7 @@ def check_cluster(
 
 
 def _list_causes(session: Session, cluster: Json, members: Sequence[Json]) -> list[str]:
-    """Return what may delay hints or a ring change: a hold, or a live node that is not ready."""
+    """Return what may delay hints or a ring: a hold, or a live node that is not ready."""
     holds: list[str] = cluster["holds"]
     are_all_up = all(member["liveness"] == "alive" for member in members)
     if are_all_up and not (holds or cluster["change"]):

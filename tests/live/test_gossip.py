@@ -295,7 +295,7 @@ async def test_a_node_waits_for_its_seed_and_the_secret_can_be_changed_node_by_n
 
         async def waits() -> bool:
             answer = await cluster.ask("n1", "GET", "/readyz")
-            return answer.status == 503 and "No seed has answered" in answer.json()["detail"]
+            return answer.status == 503 and "not answered" in answer.json()["detail"]
 
         await until(waits, "n1 waits for its seed")
         cluster["n2"].start()

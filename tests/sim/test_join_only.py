@@ -106,11 +106,11 @@ def test_a_replacement_without_seeds_waits_until_its_cluster_finds_it():
 
 
 @pytest.mark.parametrize("join_only", [(), (1,), (2,)])
-def test_a_first_start_needs_no_absent_seed(join_only):
+def test_a_first_start_works_if_some_nodes_only_join(join_only):
     machines = MachineFleet(1, 3)
     set_join_only(machines, *join_only)
-    start(machines, 1, 2)
-    machines.await_health((1, 2))
+    start(machines, *ALL)
+    machines.await_health(ALL)
 
 
 @pytest.mark.long
@@ -130,14 +130,14 @@ def test_a_node_that_ignores_the_setting_cannot_found_a_cluster_with_it(monkeypa
     """A node has an actor id but no layout if it got the setting after an unfinished start."""
     machines = MachineFleet(1, 3)
     if has_actors:
-        monkeypatch.setattr(PeerTable, "founders", lambda self, me: [])
-        start(machines, 1, 2)
+        monkeypatch.setattr(PeerTable, "founders", lambda self, me, **_: [])
+        start(machines, *ALL)
         machines.wait_until(lambda: machines.view(2).readiness.has_started, "n2 did not start")
-        machines.kill(1, 2)
+        machines.kill(*ALL)
     founders = [RingMember(name, "z1", 1.0) for name in ("n1", "n2")]
-    monkeypatch.setattr(PeerTable, "founders", lambda self, me: founders)
+    monkeypatch.setattr(PeerTable, "founders", lambda self, me, **_: founders)
     set_join_only(machines, 2)
-    start(machines, 1, 2)
+    start(machines, *ALL)
     assert_waiting(machines, 2)
 
 

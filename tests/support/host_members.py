@@ -25,7 +25,7 @@ def host_members(disks: Sequence[HostDisk], ready: Iterable[str] = ()) -> HostMe
     joining = SimpleNamespace(role=Role.JOINING)
     peer = SimpleNamespace(member=joining, problem="", can_join=lambda layout: True)
     peers: Any = SimpleNamespace(
-        by_name=dict.fromkeys(ready, peer), founders=lambda me: [me], record=lambda name: None
+        by_name=dict.fromkeys(ready, peer), founders=lambda me, **_: [me], record=lambda name: None
     )
     return HostMembers(FIRST, 1, HostDiskList(tuple(disks)), peers, Clock())
 

@@ -5,7 +5,7 @@ A host name stands for all its IPv4 and IPv6 addresses, so one DNS name can list
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 from functools import partial
 from typing import Protocol
 
@@ -19,6 +19,9 @@ from dynamo.runtime.repeater import Repeater
 
 ADDRESSES_MAX = 256
 """Maximum number of addresses used per host name."""
+
+OWN_NAME_IP = "127.0.1.1"
+"""The address that Debian and Ubuntu give a machine's own name in /etc/hosts."""
 
 
 class SeedListener(Protocol):
@@ -67,6 +70,25 @@ class SeedResolver:
         """The host names for which no lookup has succeeded yet."""
         return [host for (host, _), addresses in self._resolved.items() if not addresses]
 
+    def list_silent(self, unanswered: Set[str], members: Set[str]) -> tuple[str, ...]:
+        """Return the seeds that have not answered, as they are configured.
+
+        `unanswered` are those of `addresses` at which no node has answered, and `members` the
+        advertised addresses of the nodes that have. A node listens in one IP family, so a name
+        needs an answer from all of its IPv4 addresses, or from all of its IPv6 addresses.
+        """
+        silent = []
+        for seed, resolved in self._resolved.items():
+            text = format_address(*seed)
+            families: dict[bool, set[str]] = {}
+            for ip, port in resolved:
+                families.setdefault(":" in ip, set()).add(format_address(ip, port))
+            missing = [(family & unanswered) - members for family in families.values()]
+            if text not in members and all(missing):
+                details = ", ".join(sorted(min(missing, key=len, default=set()) - {text}))
+                silent.append(f"{text} ({details})" if details else text)
+        return tuple(silent)
+
     def start(self) -> None:
         """Resolve the host names, now and periodically."""
         for lookup in self._lookups:
@@ -92,9 +114,12 @@ class SeedResolver:
         """Drop this machine's addresses in the other IP family from a dual-stack name.
 
         The node does not listen there, so it would wait forever for that seed. Local addresses of
-        its own family stay: they may belong to other nodes on this machine.
+        its own family stay, except for `OWN_NAME_IP`: they may belong to other nodes on this
+        machine.
         """
         own_ip, own_port = self._listen_address
+        if port == own_port and isIPAddress(own_ip) and not own_ip.startswith(("127.", "0.")):
+            ips = [own_ip if ip == OWN_NAME_IP else ip for ip in ips]
         same_family = {ip for ip in ips if (":" in ip) == (":" in own_ip)}
         if port != own_port or not same_family:
             return ips

@@ -5,6 +5,7 @@
 - `peer_table`, `peer_health`: the state of each other member.
 - `handshake`: metadata sync with a member that has appeared or failed a request.
 - `readiness`: when this node serves requests.
+- `founding`: when an empty node may found a cluster.
 - `admission`: whether a peer is of this cluster, and whether either data directory is outdated.
 - `meetings`, `encounter`: whether another store that gossip has met may merge with this one.
 - `bucket_usage`: finds the empty buckets of a cluster that is about to merge.

@@ -115,16 +115,19 @@ class NodeGossipHost:
 
     @property
     def needs_seeds(self) -> bool:
-        return not self._swim.joined
+        return not (self._swim.joined and self._view.layout.version)
 
     def seeds_resolved(self) -> None:
         self._view.gossip.update_seeds(self.seeds.addresses, is_complete=not self.seeds.unresolved)
-        self._start_if_alone()
+        self._resume_startup()
 
-    def _start_if_alone(self) -> None:
-        """Continue the startup if every seed has turned out to be this node itself."""
-        if self._swim.joined and not (self._stopped or self._view.peers.by_name):
-            self._view.readiness.update()
+    def _resume_startup(self) -> None:
+        """Continue the startup, which may have waited for a seed that is a known node."""
+        view = self._view
+        if self._swim.joined and not (
+            self._stopped or (view.peers.by_name and view.layout.version)
+        ):
+            view.readiness.update()
 
     # The methods of `GossipHost`, which the gossip protocol calls.
 
@@ -153,7 +156,7 @@ class NodeGossipHost:
         if peer is not None and peer.health.has_handshake:
             view.handshakes.ensure_handshake(peer)
         elif remote.origin.name == view.name:
-            self._clock.callLater(0, self._start_if_alone)  # Gossip handles the state first.
+            self._clock.callLater(0, self._resume_startup)  # Gossip handles the state first.
         return remote
 
     def member_changed(self, effect: MemberChanged) -> None:

@@ -58,6 +58,10 @@ log = make_logger()
 class HandshakeListener(Protocol):
     """Callbacks for handshake results. `Membership` implements them."""
 
+    @property
+    def awaits_cluster(self) -> bool:
+        """True while this node has no actor id, because it must not found a cluster."""
+
     def admit(self, hello: NodeInfo) -> bool:
         """Compare the peer's standing with this node's. Return False if its cluster is another."""
 
@@ -288,9 +292,9 @@ class Handshakes:
         if suspect_s <= 0 and peer.member.liveness is Liveness.ALIVE:
             observations.append(HealthObservation.CLEARED)
         self._peers.apply(peer, *observations)
-        if hello.hints.get(self._peers.name, 0) or peer.is_missing_actor:
+        if hello.hints.get(self._peers.name, 0) or peer.is_missing_actor or hello.silent_seeds:
             return POLL_S
-        if self.local_info.is_join_only and not hello.layout:
+        if self._host.awaits_cluster and not hello.layout:
             return POLL_S  # The member may found the cluster that this node waits for.
         if suspect_s > 0:
             return max(suspect_s, MIN_DELAY_S)

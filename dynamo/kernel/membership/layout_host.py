@@ -12,6 +12,7 @@ from dynamo.kernel.gossip.swim.member import (
     with_invited_count,
 )
 from dynamo.kernel.hosts import is_first
+from dynamo.kernel.membership.founding import FoundingGuard
 from dynamo.kernel.membership.gossip_host import GossipView
 from dynamo.kernel.membership.layout.departure import DepartureCheck
 from dynamo.kernel.membership.layout.host_processes import HostMembers
@@ -25,6 +26,7 @@ class LayoutView(GossipView, Protocol):
     """The parts of `Membership` that a new layout affects."""
 
     processes: HostMembers
+    founding: FoundingGuard
 
     def use_layout(self) -> None: ...
 
@@ -43,6 +45,7 @@ class NodeLayoutHost:
         self.peers = view.peers
         self.processes = view.processes
         self.merger = view.merger
+        self.founding = view.founding
         self.departure = DepartureCheck(view.name, view.identity.sightings)
         self.left_ring: Deferred[None] = Deferred()
         """Fires when this node has permanently left the ring and can be stopped."""

@@ -28,6 +28,7 @@ from dynamo.kernel.interfaces import Liveness as LivenessWord
 from dynamo.kernel.interfaces import MemberStatus, Peer, Replica
 from dynamo.kernel.membership.admission import NO_TESTIMONY, PeerAdmission
 from dynamo.kernel.membership.cluster_merge import ClusterMerger
+from dynamo.kernel.membership.founding import FoundingGuard
 from dynamo.kernel.membership.gossip_host import NodeGossipHost
 from dynamo.kernel.membership.handshake import MIN_DELAY_S, Handshakes
 from dynamo.kernel.membership.identity import NodeIdentity
@@ -141,6 +142,7 @@ class Membership:
         self.merger = ClusterMerger(identity, peers, rng)
         self.meetings = StoreMeetings(self)
         self.relocation = RelocationGuard(identity, self.gossip_host.seeds, self, self.gossip_host)
+        self.founding = FoundingGuard(identity, self._swim, self.gossip_host.seeds, peers)
         self.local_health = LocalHealth(local_info.name, peers, self.handshakes, clock, timeout)
         ring_member = RingMember(local_info.name, local_info.zone, local_info.weight)
         self.processes = HostMembers(
@@ -158,6 +160,7 @@ class Membership:
             self.local_health,
             self.admission,
             self.meetings,
+            self.founding,
             rng,
         )
 
@@ -224,7 +227,7 @@ class Membership:
 
     def not_joined_reason(self) -> str:
         reason = self.relocation.hold_reason or self.readiness.not_joined_reason()
-        if reason and not self._swim.joined and (names := self.gossip_host.seeds.unresolved):
+        if reason and self.gossip_host.needs_seeds and (names := self.gossip_host.seeds.unresolved):
             reason += f" DNS has returned no address for {', '.join(names)}."
         return reason
 
@@ -417,6 +420,7 @@ class Membership:
             outdated=self.readiness.outdated_reason(),
             is_merge_unverified=self.readiness.history.is_merge_unverified,
             refused=self.meetings.list_refused(),
+            silent_seeds=self.founding.list_silent_seeds(),
         )
 
     def handle_exchange(self, body: bytes) -> bytes:
@@ -445,6 +449,10 @@ class Membership:
     def dial_anonymously(self, address: str) -> Peer:
         """Return a client for a node of a cluster that this one has not admitted."""
         return RemoteReplica(self._client, self, "", address, is_anonymous=True)
+
+    @property
+    def awaits_cluster(self) -> bool:
+        return not self.identity.node_state.actor and self.founding.must_wait
 
     def admit(self, hello: NodeInfo) -> bool:
         has_seen_later_state = self.readiness.rollback.has_seen_later_state(hello)

@@ -353,11 +353,12 @@ class PeerTable:
             return "No seed has answered yet, and this node knows no other members."
         return "Asking the other members for the layout, the buckets and the access keys."
 
-    def founders(self, me: RingMember) -> list[RingMember]:
+    def founders(self, me: RingMember, *, is_alone: bool = False) -> list[RingMember]:
         """Return the initial members of a new cluster if this node must bootstrap it, otherwise [].
 
         The live host with the lowest name bootstraps, once all others have an actor id and no known
-        member, even one that is down, has a layout. Hosts with `cluster.join_only` take no part.
+        member, even one that is down, has a layout. Hosts with `cluster.join_only` take no part,
+        and with `is_alone` no other host does.
         """
         if self.absent_cluster():
             return []
@@ -367,7 +368,8 @@ class PeerTable:
             hello = peer.info
             if not peer.health.receives_requests or not (is_first(member.name) or member.layout):
                 continue
-            if hello is not None and hello.is_join_only and not (hello.layout or member.layout):
+            is_empty = hello is not None and not (hello.layout or member.layout)
+            if is_empty and (is_alone or (hello is not None and hello.is_join_only)):
                 continue
             if hello is None or not hello.actor or peer.problem or hello.layout:
                 return []

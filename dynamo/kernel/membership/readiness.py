@@ -2,8 +2,8 @@
 
 - It has the layout and an actor id, and has attempted a handshake with every live member.
 - With a new data directory, it has heard from all live members, to avoid reusing an actor id.
-- With a new data directory and `cluster.join_only`, it has met a member of an existing cluster.
-  Until then it has no actor id, so it casts no vote, and no release makes it a founder.
+- With a new data directory, it has met a member of an existing cluster, or may found one
+  (`dynamo.kernel.membership.founding`).
 - It has caught up with any metadata change that it knows it missed
   (`dynamo.kernel.membership.local_health`).
 - Its data directory is not outdated (`dynamo.kernel.membership.admission`).
@@ -28,6 +28,7 @@ from dynamo.kernel.membership.directory_history import (
     read_history,
     update_seed_history,
 )
+from dynamo.kernel.membership.founding import FoundingGuard
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.membership.local_health import LocalHealth
@@ -42,12 +43,6 @@ SEED_WAIT_S = 10.0
 
 UNDATED_MS = 2**63 - 1
 """A time after every purge. A restored machine may start with the clock of its snapshot."""
-
-AWAITS_CLUSTER = (
-    "{name} has cluster.join_only, so it waits for a node of an existing cluster. Start a node "
-    "that has the data. To create a new, empty cluster instead, set cluster.join_only to false on "
-    "one node, and restart it."
-)
 
 log = make_logger()
 
@@ -85,6 +80,7 @@ class ReadinessTracker:
         local_health: LocalHealth,
         admission: PeerAdmission,
         meetings: MeetingStatus,
+        founding: FoundingGuard,
         rng: Random,
     ) -> None:
         self._identity = identity
@@ -96,6 +92,7 @@ class ReadinessTracker:
         self._name = local_health.name
         self._admission = admission
         self._meetings = meetings
+        self._founding = founding
         self._initial_history = read_history(identity, is_reset=False, was_evicted=False)
         self._was_unnumbered = (
             identity.node_state.has_unnumbered_purges
@@ -172,9 +169,8 @@ class ReadinessTracker:
             return f"This process waits until {host_of(self._name)} has found its cluster."
         if reason := self._actors.fault.last_error:
             return f"{self._name} cannot store its own state, so it cannot join. {reason}"
-        if self._awaits_cluster():
-            return AWAITS_CLUSTER.format(name=self._name)
-        if self._has_started and not self._layouts.layout.version:
+        founding_wait = self._founding.describe_wait()
+        if founding_wait or (self._has_started and not self._layouts.layout.version):
             if self._local_health.is_inbound_blocked:
                 return f"TCP connections to {self._swim.me.address} fail, so {self._name} waits."
             absent_members = self._peers.absent_cluster()
@@ -185,25 +181,19 @@ class ReadinessTracker:
                     "Start each node that is down. Only if its disk is permanently lost, start an "
                     "empty one with its name."
                 )
-            return "No cluster exists yet. The live node whose name comes first will bootstrap it."
+            return founding_wait or (
+                "No cluster exists yet. The live node whose name comes first will bootstrap it."
+            )
         return self._peers.wait_reason(
             has_actor=bool(self._node_state.actor), joined=self._swim.joined
-        )
-
-    def _awaits_cluster(self) -> bool:
-        """Return True if only `cluster.join_only` explains why this node has no layout."""
-        if not self._layouts.is_join_only or self._layouts.layout.version:
-            return False
-        return not any(
-            peer.problem or (peer.is_running and peer.member.layout)
-            for peer in self._peers.by_name.values()
         )
 
     def may_propose(self) -> bool:
         """Return True if this node may propose layouts."""
         # A node with a layout belongs to a cluster, even if no other member has answered since its
         # start. An operator may remove those that are gone for good.
-        has_cluster = self._swim.joined or self._layouts.layout.version > 0
+        may_found = self._swim.joined and not self._founding.must_wait
+        has_cluster = may_found or self._layouts.layout.version > 0
         # An unreachable node could store no replicas, so it must not bootstrap or join a ring.
         is_useless = (
             not self._layouts.layout.has_member(self._name)
@@ -277,7 +267,7 @@ class ReadinessTracker:
         if not self._peers.can_allocate_actor():
             return False
         # Only a member's handshake brings both the layout and the buckets, which tell a lost disk.
-        return not self._layouts.is_join_only or any(
+        return not self._founding.must_wait or any(
             hello.layout and hello.actor for hello in self._peers.hello_responses()
         )
 

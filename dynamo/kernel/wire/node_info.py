@@ -155,6 +155,9 @@ class NodeInfo(msgspec.Struct, frozen=True):
     is_compacting: bool = False
     """True while the node compacts its database, or asks whether it may."""
 
+    silent_seeds: tuple[str, ...] = ()
+    """The seeds for which the node waits before it founds a cluster."""
+
     def has_foreign_files(self, lineage: int) -> bool:
         """Return True if the node may have files that have never reached this cluster's owners."""
         is_foreign = self.standing is not None and self.standing.lineage not in (0, lineage)

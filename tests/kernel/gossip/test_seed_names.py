@@ -54,7 +54,26 @@ def test_a_node_bootstraps_no_cluster_while_dns_fails_or_names_other_nodes(dns: 
     assert "DNS has returned no address for store.test" in node.view.not_joined_reason()
     dns += IPS.values()
     cluster.pass_time(30)
-    assert node.view.not_joined_reason().startswith("No seed has answered")
+    silent = f"store.test:{CLUSTER_PORT} (10.0.0.2:{CLUSTER_PORT}, 10.0.0.3:{CLUSTER_PORT})"
+    assert node.view.not_joined_reason().startswith(f"The seed {silent} has not answered.")
+
+
+@pytest.mark.parametrize("last", IPS)
+def test_a_first_start_waits_for_a_name_that_resolves_late(monkeypatch, last: str) -> None:
+    records = {f"{name}.test": [ip, f"2001:db8::{name[1:]}"] for name, ip in IPS.items()}
+    seeds = {"seeds": [f"{host}:{CLUSTER_PORT}" for host in records]}
+    late_ips = records.pop(f"{last}.test")
+    monkeypatch.setattr(
+        "dynamo.kernel.gossip.seeds.resolve_host",
+        lambda _, host, port, on_complete: on_complete(records.get(host, [])),
+    )
+    cluster = GossipCluster()
+    nodes = [cluster.start(name, cluster=seeds) for name in IPS]
+    cluster.pass_time(2 * TTL_S + 5)
+    for node in nodes:
+        assert f"The seed {last}.test:{CLUSTER_PORT} has not" in node.view.not_joined_reason()
+    records[f"{last}.test"] = late_ips  # No node listens at its IPv6 address.
+    cluster.until(cluster.whole, "one cluster", 3)
 
 
 def test_nodes_that_were_alone_in_dns_merge_when_it_changes(dns: list[str]) -> None:
@@ -85,11 +104,13 @@ def test_a_node_starts_if_its_only_seed_is_another_address_of_itself(dns: list[s
         (("127.0.0.1", 1), "127.0.0.1 127.0.0.2", "127.0.0.1:1 127.0.0.2:1"),
         (("127.0.0.1", 2), "127.0.0.1 ::1", "127.0.0.1:1 [::1]:1"),
         (("127.0.0.1", 1), "::1", "[::1]:1"),
+        (("192.0.2.1", 1), "127.0.1.1", "192.0.2.1:1"),
+        (("192.0.2.1", 2), "127.0.1.1", "127.0.1.1:1"),
+        (("192.0.2.1", 1), "127.0.0.1", "127.0.0.1:1"),
+        (("127.0.0.1", 1), "127.0.1.1", "127.0.1.1:1"),
     ],
 )
-def test_a_node_does_not_wait_for_its_own_address_in_the_other_family(
-    dns, bound, ips, kept
-) -> None:
+def test_a_node_does_not_wait_for_another_address_of_its_machine(dns, bound, ips, kept) -> None:
     cluster = GossipCluster()
     is_local = {"127.0.0.1", "127.0.0.2", "::1"}.__contains__
     seeds = SeedResolver([("store.test", 1)], cluster.clock, Mock(), bound, is_local)

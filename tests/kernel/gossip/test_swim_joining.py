@@ -146,7 +146,8 @@ def test_a_node_looks_for_members_that_may_come_back(
 def test_lost_members_and_unresponsive_seeds_are_tried_in_turn() -> None:
     """So the time until a lost member is found has a limit."""
     bed = newcomer(seeds=("late:1", "s:1"))
-    bed.exchange(record("herald"), asked="s:1")
+    bed.swim.update_description(bed.now, lineage=7)
+    bed.exchange(record("herald", lineage=7), asked="s:1")
     lost = [record(f"m{i}", 2, Liveness.DEAD) for i in range(9)]
     bed.exchange(record("herald", 2, Liveness.LEFT, role=Role.LEAVING), *lost, by="m0")
     places = {"late:1", "s:1", *(member.address for member in lost)}

@@ -154,6 +154,8 @@ class Bench:
     def admit(self, hello: NodeInfo) -> bool:
         return True
 
+    awaits_cluster = False
+
     def record_sync(self, name: str) -> None: ...
 
     def report_unreachable(self, name: str) -> None: ...

@@ -44,8 +44,8 @@ class Story:
         cluster.pass_time(40)
         assert one_ring(cluster)
         assert all(asked.done for node, asked in self.asked if node.alive)
-        births = {node.view.layout.birth for node in cluster.up}
-        assert births == self.ledger.births(), "it was founded once"
+        founded = {birth for birth, version in self.ledger.adopted if version == 1}
+        assert {node.view.layout.lineage for node in cluster.up} == founded, "it was founded once"
 
     def _start(self, name: str) -> None:
         nodes = self.cluster.nodes

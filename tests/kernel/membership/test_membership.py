@@ -47,7 +47,7 @@ def test_a_fresh_node_waits_until_a_seed_answers() -> None:
     n3 = cluster.start("n3", "n1", "n2")
     cluster.pass_time(120)
     assert not n3.view.joined
-    assert "No seed has answered" in n3.view.not_joined_reason()
+    assert "10.0.0.1:7000 and 10.0.0.2:7000 have not answered" in n3.view.not_joined_reason()
     cluster.start("n1", "n1")
     assert cluster.until(cluster.whole, "n3 has joined") < 5
     assert n3.node_state.actor == "n3"

@@ -1,7 +1,9 @@
 """Cluster discovery at startup, periodic push-pull, and reconnection after partitions.
 
 A starting node exchanges full state (push-pull) with its seeds and remembered members until one
-responds. Later it does so periodically with a random member, which repairs missed gossip.
+responds, and an empty one goes on until it has a cluster or all seeds have responded
+(`dynamo.kernel.membership.founding`). Later it does so periodically with a random member, which
+repairs missed gossip.
 
 It also retries dead or stopped members and unresponsive seeds indefinitely, at a low rate. That
 heals partitions of any duration, and finds a member that returns empty while its seeds are down.
@@ -12,7 +14,7 @@ A host's secondary processes use its primary as their only seed, and wait for it
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 import attrs
 
@@ -121,6 +123,10 @@ class Joiner:
             local.effects.append(StartPushPull(address))
         self._bootstrap_if_alone()
 
+    @property
+    def seeds(self) -> Mapping[str, str]:
+        return self._seeds
+
     def contact_merge_seeds(self) -> None:
         """Contact the seeds that may belong to another cluster."""
         local = self._local
@@ -155,6 +161,7 @@ class Joiner:
         attempt."""
         local = self._local
         if self.joined:
+            self._contact_silent_seeds()
             return
         addresses = dict.fromkeys(self._seeds)
         addresses |= dict.fromkeys(m.address for m in self._table.remembered.values())
@@ -168,6 +175,19 @@ class Joiner:
             self._join_delay_s = backoff(
                 1, self._join_delay_s, JOIN_BACKOFF_MAX * local.settings.seed_interval
             )
+
+    def _contact_silent_seeds(self) -> None:
+        """Keep asking the seeds that no running member accounts for, until there is a cluster."""
+        local = self._local
+        running = [entry.member for entry in self._table if entry.member.is_running]
+        if local.me.lineage or any(member.lineage for member in running):
+            return
+        addresses = {member.address for member in running}
+        seeds = [s for s, name in self._seeds.items() if self._is_down(name) and s not in addresses]
+        if len(seeds) > MERGE_SEEDS_MAX:
+            seeds = local.rng.sample(seeds, MERGE_SEEDS_MAX)
+        local.effects.extend(map(StartPushPull, seeds))
+        local.schedule((self._attempt_join,), local.settings.seed_interval)
 
     def handle_exchange(self, remote: State, peer_address: str | None) -> None:
         """Merge a peer's full state. `peer_address` is the address contacted, or None if the peer
@@ -203,7 +223,9 @@ class Joiner:
         self._merge_state(remote, peer_address)
         if peer_address is not None and not local.stopped:
             self._handle_response(remote.origin, peer_address)
-        self.joined = self.joined or (local.has_claimed_name and not local.stopped)
+        if not self.joined and local.has_claimed_name and not local.stopped:
+            self.joined = True
+            self._contact_silent_seeds()
         is_outranked = holder is not None and holder.claim > local.me.claim
         if local.has_claimed_name and local.me.layout and is_informed and not is_outranked:
             self._refutation.may_replace = False

@@ -20,7 +20,7 @@ Sources: Das, Gupta and Motivala, "SWIM" (DSN 2002); Dadgar, Phillips and Currey
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any, assert_never
 
 import msgspec
@@ -131,6 +131,11 @@ class SwimMachine:
     def joined(self) -> bool:
         """True if this node has joined or bootstrapped a cluster."""
         return self._joiner.joined and not self._local.stopped
+
+    @property
+    def seeds(self) -> Mapping[str, str]:
+        """The seeds that are other nodes, each with the name that has answered there, or ""."""
+        return self._joiner.seeds
 
     @property
     def wake_at(self) -> float:

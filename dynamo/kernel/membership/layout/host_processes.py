@@ -107,10 +107,10 @@ class HostMembers:
         has_disk = any(member.size for member in other_members)
         return other_members if has_disk else members_on_host(layout.next_members, self.me.name)
 
-    def founders(self) -> Sequence[RingMember]:
+    def founders(self, *, is_alone: bool = False) -> Sequence[RingMember]:
         """Return the initial members of a new cluster, or () if this node must not bootstrap one
         now."""
-        primaries = self.peers.founders(self.me)
+        primaries = self.peers.founders(self.me, is_alone=is_alone)
         if not primaries:
             return primaries
         ready_members: list[RingMember] = []

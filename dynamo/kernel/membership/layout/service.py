@@ -26,6 +26,7 @@ from dynamo.kernel.gossip.swim.member import Role
 from dynamo.kernel.hosts import is_first
 from dynamo.kernel.interfaces import ClusterView, Replica
 from dynamo.kernel.membership.cluster_merge import ClusterMerger
+from dynamo.kernel.membership.founding import FoundingGuard
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.departure import DepartureCheck
 from dynamo.kernel.membership.layout.host_processes import HostMembers
@@ -94,6 +95,7 @@ class LayoutHost(Protocol):
     peers: PeerTable
     processes: HostMembers
     merger: ClusterMerger
+    founding: FoundingGuard
     departure: DepartureCheck
 
     def may_propose(self) -> bool:
@@ -164,8 +166,6 @@ class LayoutService:
         in_thread: Executor,
     ) -> None:
         self.me = me
-        self.is_join_only = identity.config.cluster.join_only
-        """True if this node neither proposes a first layout nor votes on one."""
         self._layout_store = layout_store = identity.layout_store
         self._in_flight = identity.records.in_flight
         self._rng = rng
@@ -258,7 +258,7 @@ class LayoutService:
         if not self._layout_store.node_state.actor:
             # Without an actor this node may have lost its disk, and with it an earlier vote.
             return succeed(LayoutReply(self.layout, yes=False))
-        if self.is_join_only and version == 1:
+        if version == 1 and self._host.founding.must_wait:
             return succeed(LayoutReply(self.layout, yes=False))
         voting = self._layout_store.vote(version, change)
         return voting.addCallback(lambda outcome: make_acceptor_reply(self.layout, *outcome))
@@ -546,7 +546,7 @@ class LayoutService:
         if not is_first(me.name):
             return None
         if not layout.version:
-            founders = () if self.is_join_only else self._host.processes.founders()
+            founders = self._host.processes.founders(is_alone=self._host.founding.founds_alone)
             return partial(self._bootstrap, founders) if founders else None
         current_members = members_on_host(layout.next_members, me.name)
         # An empty node replaces the dead member that is being removed, and stays.

@@ -1,0 +1,122 @@
+"""Keeps empty nodes from founding a second store beside their own.
+
+An empty node founds a cluster only when every one of its seeds has answered, and none has a store.
+A seed that is silent may have one. Two empty nodes cannot tell a first start from a growth or from
+missing volumes, and a store of their own would answer 404 for the files that exist.
+
+A seed has answered while it is a running member with which a handshake has succeeded. That
+handshake brings its layout, if it has one, and the node then joins instead. For a join, one seed is
+enough.
+
+The seeds of a seed count too, so each node reports its silent ones in its `hello`. Only a node
+without seeds waits for nobody: its operator has made it the first.
+
+A node that waits takes no actor id. So it casts no vote, no other node makes it a founder, and it
+still recognizes a lost disk when its cluster turns up, however often it has restarted.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from dynamo.kernel.gossip.seeds import SeedResolver
+from dynamo.kernel.gossip.swim.machine import SwimMachine
+from dynamo.kernel.hosts import host_of
+from dynamo.kernel.membership.identity import NodeIdentity
+from dynamo.kernel.membership.peer_table import PeerTable
+from dynamo.text.phrases import format_names
+
+_AWAITS_CLUSTER = (
+    "{name} has cluster.join_only, so it waits for a node of an existing cluster. Start a node "
+    "that has the data. To create a new, empty cluster instead, set cluster.join_only to false on "
+    "one node, and restart it."
+)
+
+
+@attrs.frozen
+class FoundingGuard:
+    """Decides whether this node may take part in founding a cluster."""
+
+    _identity: NodeIdentity
+    _swim: SwimMachine
+    _seeds: SeedResolver
+    _peers: PeerTable
+
+    @property
+    def _has_store(self) -> bool:
+        return self._identity.layout_store.layout.version > 0
+
+    @property
+    def _is_join_only(self) -> bool:
+        return self._identity.config.cluster.join_only
+
+    @property
+    def must_wait(self) -> bool:
+        """True while only a member of an existing cluster can start this node."""
+        return self._is_join_only or bool(self._find_silent_seeds())
+
+    @property
+    def founds_alone(self) -> bool:
+        """True if this node has no seeds, and the other empty nodes wait for theirs."""
+        return not self._has_seeds and bool(self._find_reported_seeds())
+
+    @property
+    def _has_seeds(self) -> bool:
+        return bool(self._swim.seeds or self._seeds.unresolved)
+
+    def list_silent_seeds(self) -> tuple[str, ...]:
+        """Return this node's own seeds that have not answered. None counts once it has a store."""
+        if self._has_store:
+            return ()
+        members = {
+            name: peer.member.address
+            for name, peer in self._peers.by_name.items()
+            if peer.health.has_handshake
+        }
+        silent = {address for address, name in self._swim.seeds.items() if name not in members}
+        return self._seeds.list_silent(silent, set(members.values()))
+
+    def describe_wait(self) -> str:
+        """Return why this node founds no cluster, or "" if it may, or has met an existing one."""
+        has_met_cluster = any(
+            peer.problem or (peer.is_running and peer.member.layout)
+            for peer in self._peers.by_name.values()
+        )
+        if self._has_store or has_met_cluster:
+            return ""
+        name = host_of(self._peers.name)
+        seeds = self._find_silent_seeds()
+        sentences = [_describe_silence(seeds)] if seeds else []
+        if self._is_join_only:
+            sentences.append(_AWAITS_CLUSTER.format(name=name))
+        elif seeds:
+            listers = format_names({host for hosts in seeds.values() for host in hosts})
+            sentences.append(
+                f"{name} is empty, and creates a new cluster only when all seeds have answered, "
+                "because a silent one may have the data. Start each silent seed. Only if it has no "
+                f"data, take it off cluster.seeds instead, and restart the nodes that list it: "
+                f"{listers}."
+            )
+        return " ".join(sentences)
+
+    def _find_silent_seeds(self) -> dict[str, set[str]]:
+        """Return the seeds for which this node waits, each with the hosts that list it."""
+        if self._has_store or not self._has_seeds:
+            return {}
+        seeds = self._find_reported_seeds()
+        for seed in self.list_silent_seeds():
+            seeds.setdefault(seed, set()).add(host_of(self._peers.name))
+        return seeds
+
+    def _find_reported_seeds(self) -> dict[str, set[str]]:
+        seeds: dict[str, set[str]] = {}
+        for name, peer in self._peers.by_name.items():
+            if peer.info is not None and peer.health.has_handshake:
+                for seed in peer.info.silent_seeds:
+                    seeds.setdefault(seed, set()).add(host_of(name))
+        return seeds
+
+
+def _describe_silence(seeds: dict[str, set[str]]) -> str:
+    noun, verb = ("seed", "has") if len(seeds) == 1 else ("seeds", "have")
+    return f"The {noun} {format_names(seeds)} {verb} not answered."
