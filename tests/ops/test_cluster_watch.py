@@ -25,6 +25,7 @@ class Watcher:
             SimpleNamespace(
                 latest=lambda: self.problems,
                 partitions=lambda: Partitions(8),
+                list_subjects=lambda problem: (),
                 tolerance=lambda: FailureTolerance(2, 1),
             ),
             SimpleNamespace(poll=lambda problems: {}),

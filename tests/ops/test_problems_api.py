@@ -23,6 +23,7 @@ def client(*problems: Problem) -> Client:
         refresh=lambda is_local: succeed(None),
         latest=lambda: told,
         partitions=lambda: Partitions(60, 4),
+        list_subjects=lambda problem: (),
         tolerance=lambda: FailureTolerance(1, 0),
     )
     face = ProblemsApi(known)

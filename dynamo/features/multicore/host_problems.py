@@ -12,7 +12,13 @@ from twisted.internet.defer import Deferred
 from dynamo.features.multicore.processes import LocalProcesses
 from dynamo.kernel.hosts import process_index_of
 from dynamo.ops.problems.rules.cluster_rules import urgency_key
-from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, TimedProblem
+from dynamo.ops.problems.rules.snapshot import (
+    FailureTolerance,
+    Partitions,
+    Problem,
+    Subject,
+    TimedProblem,
+)
 from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.runtime.outcomes import gather_results
 
@@ -115,6 +121,9 @@ class HostProblemCollector:
             by_process[name] for name in sorted(by_process, key=process_index_of)
         )
         return sorted(merged, key=lambda timed_problem: urgency_key(timed_problem[0]))
+
+    def list_subjects(self, problem: Problem) -> tuple[Subject, ...]:
+        return self.check.redundancy.list_subjects(problem)
 
     def partitions(self) -> Partitions:
         """Return the numbers of healthy, degraded and unavailable partitions."""

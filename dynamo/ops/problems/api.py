@@ -17,6 +17,7 @@ from dynamo.ops.problems.rules.snapshot import (
     Problem,
     Remedy,
     Severity,
+    Subject,
     TimedProblem,
 )
 from dynamo.rest.parameters import Timestamp
@@ -43,10 +44,15 @@ class ProblemJson(msgspec.Struct):
     do: tuple[Remedy, ...]
 
 
+class DetailedProblemJson(ProblemJson, omit_defaults=True):
+    subjects: tuple[Subject, ...] = ()
+    """What `files_lost` and `redundancy_degraded` are about. Of many files, it has examples."""
+
+
 class ProblemsJson(msgspec.Struct):
     """The problems, the worst first, the state of the partitions, and the tolerated failures."""
 
-    problems: list[ProblemJson]
+    problems: list[DetailedProblemJson]
     partitions: Partitions
     tolerance: FailureTolerance | None
     """Null if it could not be computed, which is the problem `check_failed`."""
@@ -60,6 +66,9 @@ class HostProblemProvider(Protocol):
 
     def latest(self) -> list[TimedProblem]:
         """Return the problems without waiting, the worst first."""
+
+    def list_subjects(self, problem: Problem) -> tuple[Subject, ...]:
+        """Return the files, members or buckets that one of the latest problems names."""
 
     def partitions(self) -> Partitions:
         """Return the number of partitions in each redundancy state."""
@@ -85,7 +94,13 @@ class ProblemsApi:
 
 
 def problems_json(source: HostProblemProvider, timed_problems: list[TimedProblem]) -> ProblemsJson:
-    problems = [problem_json(*timed_problem) for timed_problem in timed_problems]
+    problems = [
+        DetailedProblemJson(
+            **msgspec.structs.asdict(problem_json(problem, since)),
+            subjects=source.list_subjects(problem),
+        )
+        for problem, since in timed_problems
+    ]
     return ProblemsJson(problems, source.partitions(), source.tolerance())
 
 

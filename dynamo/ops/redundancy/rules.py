@@ -17,6 +17,7 @@ from dynamo.ops.problems.rules.snapshot import (
     Problem,
     Remedy,
     Severity,
+    Subject,
     ToleratedFailures,
 )
 from dynamo.text.commands import format_abort_command
@@ -115,6 +116,22 @@ def find_problems(survey: Survey) -> Iterator[Problem]:
         )
 
 
+def list_subjects(survey: Survey, problem: Problem) -> tuple[Subject, ...]:
+    """Return what a problem of `find_problems` names: lost files, or members and buckets."""
+    if problem.code == "redundancy_degraded":
+        return _list_gaps(survey, [loss.about for loss in _loss_problems(survey)])
+    if problem.code != "files_lost":
+        return ()
+    keys = sorted(
+        key.decode(errors="replace")
+        for report in survey.reports.values()
+        for loss in report.lost
+        if survey.bucket_names.get(loss.bucket_id) == problem.about
+        for key in loss.examples
+    )
+    return tuple(dict.fromkeys(map(_identify_lost_key, keys)))
+
+
 def _describe_members(prefix: str, members: Iterable[str]) -> Iterator[str]:
     if names := {format_member(name) for name in members}:
         yield f"{prefix} {format_names(names)}."
@@ -124,37 +141,46 @@ def _describe_down_members(survey: Survey) -> Iterator[str]:
     return _describe_members("Down or unreachable:", survey.down)
 
 
-def _describe_gaps(survey: Survey, buckets_with_loss: Container[str] = ()) -> Iterator[str]:
-    reports = survey.reports.items()
-    incomplete_members = [name for name, report in reports if report.incomplete]
+def _list_gaps(survey: Survey, buckets_with_loss: Container[str]) -> tuple[Subject, ...]:
+    """Return the members and buckets that lack intact replicas."""
+    reports = sorted(survey.reports.items())
     hint_targets = {name for _, report in reports for name in report.hints}
-    incomplete_members += [
-        name for name, report in reports if report.behind and name not in hint_targets
-    ]
-    yield from _describe_members("Replicas have yet to be copied to", incomplete_members)
-    yield from _describe_members(
-        "A disk is failing on", (name for name, report in reports if report.is_failing)
+    buckets = _list_affected_buckets(survey, is_coded=False)
+    return (
+        *(
+            Subject("incomplete_member", name)
+            for name, report in reports
+            if report.incomplete or (report.behind and name not in hint_targets)
+        ),
+        *(Subject("failing_member", name) for name, report in reports if report.is_failing),
+        *(Subject("damaged_bucket", name) for name in buckets if name not in buckets_with_loss),
     )
-    if buckets := _affected_buckets(survey, buckets_with_loss, is_coded=False):
-        yield f"Files in {buckets} have damaged or unreadable replicas."
+
+
+def _describe_gaps(survey: Survey, buckets_with_loss: Container[str] = ()) -> Iterator[str]:
+    gaps = _list_gaps(survey, buckets_with_loss)
+
+    def select(kind: str) -> list[str]:
+        return [gap.name for gap in gaps if gap.kind == kind]
+
+    yield from _describe_members("Replicas have yet to be copied to", select("incomplete_member"))
+    yield from _describe_members("A disk is failing on", select("failing_member"))
+    if buckets := select("damaged_bucket"):
+        yield f"Files in {format_names(map(repr, buckets))} have damaged or unreadable replicas."
 
 
 def _describe_fragment_gaps(survey: Survey) -> Iterator[str]:
-    if buckets := _affected_buckets(survey, is_coded=True):
-        yield f"Erasure-coded files in {buckets} lack fragments."
+    if buckets := _list_affected_buckets(survey, is_coded=True):
+        yield f"Erasure-coded files in {format_names(map(repr, buckets))} lack fragments."
 
 
-def _affected_buckets(
-    survey: Survey, skipped_buckets: Container[str] = (), *, is_coded: bool
-) -> str:
+def _list_affected_buckets(survey: Survey, *, is_coded: bool) -> list[str]:
     names = {
-        repr(survey.bucket_names[finding.bucket_id])
+        survey.bucket_names[finding.bucket_id]
         for finding, grade in survey.findings
-        if finding.is_coded == is_coded
-        and grade.state in ("degraded", "unavailable")
-        and survey.bucket_names[finding.bucket_id] not in skipped_buckets
+        if finding.is_coded == is_coded and grade.state in ("degraded", "unavailable")
     }
-    return format_names(names)
+    return sorted(names)
 
 
 def _describe_hints(survey: Survey) -> Iterator[str]:
@@ -241,6 +267,12 @@ def _loss_problems(survey: Survey) -> Iterator[Problem]:
         if generation is None and upload:
             remedies += (_advise_abort(bucket, *upload[:2]),)
         yield Problem("files_lost", "bad", bucket, message, impact, remedies)
+
+
+def _identify_lost_key(key: str) -> Subject:
+    if upload := parse_upload_key(key):
+        return Subject("upload", *upload[:2])
+    return Subject("file", key.partition("\0")[0])
 
 
 def _describe_lost_key(key: str) -> str:

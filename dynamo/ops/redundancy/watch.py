@@ -19,8 +19,8 @@ from dynamo.kernel.redundancy.rules.availability import ClusterAvailability, Req
 from dynamo.kernel.redundancy.rules.survey import Survey
 from dynamo.kernel.redundancy.service import RedundancyService
 from dynamo.kernel.wire.redundancy_messages import MemberReport
-from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, Problem
-from dynamo.ops.redundancy.rules import count_tolerated_failures, find_problems
+from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, Problem, Subject
+from dynamo.ops.redundancy.rules import count_tolerated_failures, find_problems, list_subjects
 from dynamo.runtime.checks import CheckRunner
 
 INTERVAL_S = 2.0
@@ -105,6 +105,9 @@ class RedundancyMonitor:
 
     def problems(self) -> Iterable[Problem]:
         return self._problems if self.redundancy.view.joined else ()
+
+    def list_subjects(self, problem: Problem) -> tuple[Subject, ...]:
+        return list_subjects(self._survey, problem) if self._survey else ()
 
     @property
     def has_unavailable_data(self) -> bool:

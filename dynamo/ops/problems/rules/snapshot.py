@@ -51,6 +51,19 @@ class Remedy(msgspec.Struct, frozen=True):
     """A shell command, or ""."""
 
 
+class Subject(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Something that the message of a problem names."""
+
+    kind: str
+    """`file`, `upload`, `incomplete_member`, `failing_member` or `damaged_bucket`, so far."""
+
+    name: str
+    """The key of a file or an upload, or the name of a member or a bucket."""
+
+    id: str = ""
+    """The id of an upload."""
+
+
 class Problem(msgspec.Struct, frozen=True):
     """A problem of a node, its cluster or one of its tasks."""
 
