@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
 from dynamo.kernel.quorum.counting import ReadTally
 from dynamo.sim import run as running
 from dynamo.sim.clients import workload
+from dynamo.sim.oracle.availability import AvailabilityChecker
 from dynamo.sim.world.plan import Plan, PlanParameters, rounded_fault
 from tests.support.random_seeds import self_test
 
@@ -50,3 +52,11 @@ def test_requests_succeed_while_nodes_crash_in_turn(seed: int, size: int) -> Non
 def test_the_oracle_reports_reads_that_give_up_early(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ReadTally, "is_blocked_by", lambda self, absent: False)
     assert any("may miss writes held by" in text for text in violations(crashes_in_turn(1)))
+
+
+@pytest.mark.parametrize(("key", "is_excused"), [("old", True), ("new", False), ("", True)])
+def test_a_loss_excuses_only_the_failures_of_earlier_files(key: str, is_excused: bool) -> None:
+    writes = {("plain", "old"): [Mock(started_at=1)], ("plain", "new"): [Mock(started_at=3)]}
+    live_checks = Mock(data_lost_at={"n2": 2}, history=Mock(writes_by_file=writes))
+    checker = AvailabilityChecker(Mock(running=list), live_checks)
+    assert checker.may_meet_loss(Mock(target=f"plain/{key}")) == is_excused

@@ -16,7 +16,6 @@ from dynamo.kernel.repair.corruption_repair import MUTUAL_WAIT_S
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.sim.clients import requests
 from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.combined.remedies import UNDELETABLE
 from dynamo.sim.world.world import S3_PORT
 from tests.support.commanded_cluster import CommandedCluster
 
@@ -148,7 +147,8 @@ def test_a_locked_version_without_a_record_is_restored_as_advised(tmp_path, monk
     cluster.wait_for(cluster.list_losses)
     (loss,) = cluster.list_losses()
     *_, restore, deletion = loss["do"]
-    assert UNDELETABLE in deletion["text"]
+    assert "without an intact record cannot be deleted" in deletion["text"]
+    assert loss["subjects"] == [{"kind": "file", "name": KEY}]
     assert "dynamo rm" not in str(loss)
     cluster.run(2 * MUTUAL_WAIT_S)
     assert cluster.send_s3("DELETE", f"{FILE}?versionId={version_id}").status == 503

@@ -133,7 +133,11 @@ def test_the_plans_have_every_step_feature_and_size_of_cluster() -> None:
 
 @pytest.mark.parametrize("excuse", Excuse)
 def test_an_excuse_quotes_the_manual(excuse: Excuse) -> None:
-    name = "recovery" if excuse is Excuse.RESTORED_PARTS else "consistency"
+    name = {
+        Excuse.RESTORED_PARTS: "recovery",
+        Excuse.ORPHAN_AFTER_LOSS: "erasure-coding",
+        Excuse.LOCKED_RECORD_LOST: "disks",
+    }.get(excuse, "consistency")
     page = Path(__file__).parents[2] / f"docs/reference/{name}.md"
     assert excuse.value in " ".join(page.read_text().split())
 

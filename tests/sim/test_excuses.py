@@ -5,17 +5,23 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext, suppress
 from random import Random
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import attrs
+import msgspec
 import pytest
 
+from dynamo.errors import MissingChunks
 from dynamo.features.erasure_coding import evidence
 from dynamo.kernel.membership.cluster_clock import AgreedClock
+from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.ring.recovery import PartitionPullTracker
 from dynamo.kernel.storage.records import purged_versions, row_keys
+from dynamo.ops.problems.api import DetailedProblemJson
+from dynamo.ops.problems.rules.snapshot import Subject
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.combined import overwrites, remedies, sizes, tolerance_check
+from dynamo.sim.combined.advice import Advice
 from dynamo.sim.combined.ledger import WRITE_META, ClientFile, Excuse, Write
 from dynamo.sim.combined.plan import CHUNK_BYTES, DAY_S, draw
 from dynamo.sim.combined.run import CombinedRun, make_settings
@@ -33,6 +39,7 @@ from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]
 
+LOCKED = attrs.evolve(PLAIN, is_versioned=True, has_locks=True)
 PARTS_STAY = Mutant(
     "parts-stay",
     "The completion of an upload deletes none of its parts.",
@@ -52,6 +59,8 @@ class ManualRun(CombinedRun):
         super().__init__(plan, self.world, InvariantTally())
         self.cluster = self._cluster
         self.client = self._client
+        self.mover = self._mover
+        self.deleter = self._deleter
         self.checks = self._checks
         self.ledger = self._ledger
         self.drive = self.cluster.drives["n1"]
@@ -82,6 +91,18 @@ class ManualRun(CombinedRun):
 
     def start_upload(self, host: str, file: ClientFile) -> None:
         self.world.schedule.spawn(self._client.upload(host, file))
+
+    def corrupt_version(self, *, is_fault: bool = True) -> Write:
+        """Corrupt the record that n1 has of a file's only version."""
+        write = next(w for w in self.ledger.writes("stored") if w.file.writes == [w])
+        key = write.file.key.encode() + b"\0#"
+        with self.cluster.destroying(["n1"]) if is_fault else nullcontext():
+            assert self.drive.flip_record_bit(Random(1), lambda table, row, value: key in row)
+        return write
+
+    def scrub(self, seconds: float = 30) -> None:
+        self.cluster.request("n1", "POST", "/v1/background/scrub/hurry")
+        self.world.run_for(seconds)
 
     def leak_chunk(self, write: Write) -> Excuse | None:
         """Put a chunk of a deleted write back on the drive, and return its excuse."""
@@ -116,6 +137,10 @@ class ManualRun(CombinedRun):
 
     def list_violations(self) -> list[str]:
         return [violation.invariant for violation in self._tally.violations]
+
+
+def make_problem(code: str, about: str, *subjects: Subject) -> DetailedProblemJson:
+    return DetailedProblemJson(code, "bad", "", about, "", "", (), subjects)
 
 
 def test_limits_that_are_never_reached_excuse_no_resurrection():
@@ -215,11 +240,11 @@ def test_the_operator_deletes_no_lost_copy_that_no_fault_explains(
     manual = ManualRun(1, PLAIN)
     write = next(manual.list_large_writes())
     write.loss_excuse = Excuse.LAST_COPY_LOST if has_cause else None
-    loss = {"code": "files_lost", "severity": "bad", "says": f"such as {write.file.key!r}."}
+    loss = make_problem("files_lost", PLAIN.name, Subject("file", write.file.key))
     monkeypatch.setattr(
         remedies.SimulatedOperator,
         "_read_problems",
-        lambda _: [] if write.loss_excuse is Excuse.DELETED_ON_ADVICE else [loss],
+        lambda _: Advice([] if write.loss_excuse is Excuse.DELETED_ON_ADVICE else [loss]),
     )
     monkeypatch.setattr(type(manual.checks.inspector), "is_self_sufficient", lambda *_: False)
     if not is_served:
@@ -251,44 +276,123 @@ def test_the_operator_deletes_no_corrupt_overwrite_that_no_fault_explains(monkey
     assert (write.loss_excuse is Excuse.DELETED_ON_ADVICE) == has_cause
 
 
-@pytest.mark.parametrize(("has_locks", "is_told"), [(True, True), (True, False), (False, True)])
-def test_only_object_lock_excuses_a_lost_record_that_stays(monkeypatch, has_locks, is_told):
+@pytest.mark.parametrize("missing", ["", "lock", "advice", "fault"])
+def test_only_object_lock_excuses_a_lost_record_that_stays(monkeypatch, missing):
     monkeypatch.setattr(remedies, "RECOVERY_TIMEOUT_S", 10)
-    # The first phrase is in the advice for any bucket.
-    monkeypatch.setattr(remedies, "UNDELETABLE", "lost files" if is_told else "another advice")
-    manual = ManualRun(1, attrs.evolve(PLAIN, is_versioned=True, has_locks=has_locks))
-    write = next(
-        write
-        for write in manual.ledger.writes("stored")
-        if write.version_id and write.file.writes == [write]
-    )
-    key = write.file.key.encode() + b"\0#"
-    assert manual.drive.flip_record_bit(Random(1), lambda table, row, value: key in row)
-    manual.cluster.request("n1", "POST", "/v1/background/scrub/hurry")
-    manual.world.run_for(30)
-    assert manual.await_health() == (has_locks and is_told)
+    manual = ManualRun(1, attrs.evolve(LOCKED, has_locks=missing != "lock"))
+    manual.corrupt_version(is_fault=missing != "fault")
+    manual.scrub()
+    edit = Edit("dynamo.ops.redundancy.rules:_loss_remedies", "if has_locks:", "if False:")
+    with applied(Mutant("advice", "", (), (edit,))) if missing == "advice" else nullcontext():
+        assert manual.await_health() == (not missing)
+    assert manual.checks.excused["locked record lost"] == (not missing)
 
 
 @pytest.mark.parametrize("is_stuck", [False, True])
 def test_a_lost_locked_record_excuses_only_the_recovery_that_it_blocks(monkeypatch, is_stuck):
     monkeypatch.setattr(remedies, "RECOVERY_TIMEOUT_S", 30)
-    manual = ManualRun(2, attrs.evolve(PLAIN, is_versioned=True, has_locks=True))
-    write = next(
-        write
-        for write in manual.ledger.writes("stored")
-        if write.version_id and write.file.writes == [write]
-    )
-    key = write.file.key.encode() + b"\0#"
-    assert manual.drive.flip_record_bit(Random(1), lambda table, row, value: key in row)
+    manual = ManualRun(2, LOCKED)
+    manual.corrupt_version()
     if is_stuck:
         monkeypatch.setattr(PartitionPullTracker, "mark_complete", lambda *_: None)
     manual.take_step("empty_disk", hosts=("n2",))
-    manual.cluster.request("n1", "POST", "/v1/background/scrub/hurry")
-    manual.world.run_for(60)
-    problems = str(manual.cluster.get_json("n1", "/v1/problems"))
-    assert remedies.UNDELETABLE in problems
-    assert "Replicas have yet to be copied to n2." in problems
+    manual.scrub(60)
+    problems = manual.cluster.get_json("n1", "/v1/problems")["problems"]
+    (gap,) = (problem for problem in problems if problem["code"] == "redundancy_degraded")
+    assert gap["subjects"] == [{"kind": "incomplete_member", "name": "n2"}]
     assert manual.await_health() != is_stuck
+
+
+@pytest.mark.parametrize("report", ["", "files_lost", "fragments_missing", "repair", "partition"])
+@pytest.mark.parametrize("lost_part", ["record", "chunk"])
+def test_a_lost_write_excuses_no_report_about_another_file(monkeypatch, lost_part, report):
+    monkeypatch.setattr(remedies, "RECOVERY_TIMEOUT_S", 10)
+    manual = ManualRun(1, LOCKED)
+    if lost_part == "record":
+        manual.corrupt_version()
+    else:
+        manual.take_step("corrupt")
+    manual.scrub()
+    other = next(write for write in manual.list_large_writes() if not write.loss_excuse)
+    get_json = manual.cluster.get_json
+    monkeypatch.setattr(CorruptionRepair, "step", AsyncMock(return_value=False))
+
+    def add_report(host, path):
+        if report == "repair":
+            digest = manual.checks.inspector.contents_by_write[other.number][0]
+            repair = manual.world.node(host).background.corruption_repair
+            repair.queue_chunk(digest, MissingChunks((digest,)))
+        document = get_json(host, path)
+        if path == "/v1/problems" and report == "files_lost":
+            (loss,) = (problem for problem in document["problems"] if problem["code"] == report)
+            loss["subjects"].append({"kind": "file", "name": other.file.key})
+        elif path == "/v1/problems" and report == "fragments_missing":
+            document["problems"].append(msgspec.to_builtins(make_problem(report, "other")))
+        for grade in document.get("by_partition", ()) if report == "partition" else ():
+            grade["state"] = "degraded"
+        return document
+
+    monkeypatch.setattr(manual.cluster, "get_json", add_report)
+    assert manual.await_health() == (not report)
+    assert manual.checks.excused.total() == (not report)
+
+
+@pytest.mark.parametrize("fault", ["none", "earlier", "clock", "lost replica", "clone"])
+def test_only_a_fault_of_its_own_replicas_excuses_a_stale_strict_read(monkeypatch, fault):
+    manual = ManualRun(3, attrs.evolve(PLAIN, is_strict=True), "identities")
+    if fault == "earlier":
+        manual.take_step("empty_disk", hosts=("n3",))
+    elif fault == "clock":
+        manual.take_step("clock_jump", 5, 3600)
+    manual.world.run_for(10)
+    file = manual.ledger.add_file(manual.ledger.buckets[0])
+    manual.start_upload("n1", file)
+    manual.world.run_for(1)
+    if fault == "lost replica":
+        manual.take_step("empty_disk", hosts=("n3",))
+    elif fault == "clone":
+        manual.take_step("snapshot", hosts=("n3",))
+        manual.take_step("clone", 30, hosts=("n3",))
+    client = manual.runners["begin_transfers"]
+    monkeypatch.setattr(client, "_pick_coordinator", lambda: "n1")
+    manual.world.schedule.wait(client.check_reads(file, None))  # As if it had been deleted.
+    is_excused = fault in ("lost replica", "clone")
+    assert manual.list_violations() == ([] if is_excused else ["I3", "I12"])
+    assert manual.checks.excused["replica lost"] == 2 * is_excused
+
+
+@pytest.mark.parametrize("has_lost_replica", [False, True])
+def test_only_a_lost_replica_makes_the_delete_of_a_list_uncertain(has_lost_replica):
+    manual = ManualRun(3, attrs.evolve(PLAIN, is_strict=True))
+    write = next(manual.ledger.writes("stored"))
+    manual.take_step("empty_disk", hosts=("n3",))
+    manual.world.run_for(10)
+    if not has_lost_replica:
+        file = manual.ledger.add_file(write.file.bucket)
+        manual.world.schedule.wait(manual.client.upload("n1", file))
+        (write,) = file.writes
+    delete = manual.deleter.delete_list("n1", manual.cluster.layout, [write], "removed")
+    assert manual.world.schedule.wait(delete)
+    assert write.state == ("uncertain" if has_lost_replica else "removed")
+    assert manual.checks.covered["replica lost"] == has_lost_replica
+
+
+@pytest.mark.parametrize("clock_fault", ["before", "after"])
+def test_only_an_earlier_clock_fault_excuses_a_copy_that_loses(monkeypatch, clock_fault):
+    manual = ManualRun(1)
+    mover = manual.mover
+    step = PlannedFault(0, "clock_jump", ("n1",), 1, 3600)
+    old_write = next(manual.ledger.writes("stored"))
+    old_write.file.is_changeable = False
+    response = manual.world.schedule.wait(manual.client.read("n1", old_write))
+    if clock_fault == "before":
+        mover.prepare_for(step)
+    manual.world.schedule.wait(mover.take_name(old_write))
+    mover.prepare_for(step)
+    monkeypatch.setattr(mover, "_read_current", lambda _: response)
+    mover.check()
+    assert manual.list_violations() == ([] if clock_fault == "before" else ["I1"])
+    assert manual.checks.excused["wrong clock"] == (clock_fault == "before")
 
 
 def test_a_write_on_trial_may_expire():
@@ -373,6 +477,7 @@ def test_only_a_fault_of_the_clocks_excuses_an_early_purge(monkeypatch, has_faul
     manual.world.run_for(20)
     assert not manual.checks.read_drives()[0].writes
     assert set(manual.list_violations()) == (set() if has_fault else {"I26"})
+    assert manual.checks.excused["wrong clock"] == has_fault
 
 
 @pytest.mark.parametrize("has_restore", [False, True])

@@ -32,6 +32,7 @@ def test_a_hold_does_not_keep_a_purged_bucket():
     manual.take_step("snapshot")
     manual.take_step("restore")
     assert manual.list_violations() == []
+    assert manual.checks.excused["purged in hold"] == len(manual.ledger.files)
 
 
 @pytest.mark.parametrize("purge", ["refused", "later", "of another bucket"])
@@ -54,3 +55,22 @@ def test_no_other_purge_explains_a_write_that_the_snapshots_lack(monkeypatch, pu
         assert request_purge(manual)
     manual.take_step("restore")
     assert manual.list_violations() == ["I1"]
+
+
+@pytest.mark.parametrize("fault", ["of another file", "small clock error", "large clock error"])
+def test_only_a_clock_that_may_end_the_hold_explains_such_a_write(monkeypatch, fault):
+    manual = ManualRun(1)
+    if fault == "of another file":
+        manual.take_step("corrupt")
+    old_contents = manual.drive.snapshot_live()
+    manual.start_upload("n1", manual.ledger.add_file(PLAIN))
+    manual.world.run_for(2)
+    manual.take_step("snapshot_hold")
+    if fault != "of another file":
+        manual.take_step("clock_jump", 5, 3600 if fault == "large clock error" else 90)
+    monkeypatch.setattr(type(manual.drive), "snapshot_live", lambda _: old_contents)
+    manual.take_step("snapshot")
+    manual.take_step("restore")
+    is_excused = fault == "large clock error"
+    assert manual.list_violations() == ([] if is_excused else ["I1"])
+    assert manual.checks.excused["wrong clock"] == is_excused

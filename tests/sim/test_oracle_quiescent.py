@@ -354,6 +354,14 @@ def test_a_wrong_number_of_files_is_a_violation_unless_it_is_two_seconds_old() -
     assert run.broken() == ["I12"]
 
 
+def test_a_corrupt_row_excuses_no_total_of_another_bucket() -> None:
+    """Invariant I12."""
+    run = Run()
+    run.live.damaged_starts["n1"] = 1
+    Reported(run, 3, 3).check_bucket_totals(Counter(strict=4))
+    assert run.broken() == ["I12"]
+
+
 def test_two_writes_without_a_context_do_not_excuse_each_other() -> None:
     """Invariant I22. Either may replace the other, but one stays."""
     run = Run()

@@ -75,3 +75,14 @@ def test_a_successor_that_has_replaced_a_write_may_not_vanish_after_a_fault():
     run.restore(run.snapshots.keys() - set(run.owners))
     run.erase_without_fault()
     assert run.is_reported_lost(run.old)
+
+
+def test_a_replaced_successor_does_not_hide_that_a_node_has_erased_a_write():
+    run = OverwriteRun()
+    run.new.successor = run.old
+    run.restore(run.owners[:1])
+    run.world.run_for(CONFIRMATION_S + 1)
+    for host in run.snapshots.keys() - set(run.owners):
+        run.cluster.drives[host].wipe()  # The record stays, with one of its three fragments.
+    run.checks.check_recoverable("A node has erased")
+    assert run.is_reported_lost(run.new)

@@ -7,7 +7,7 @@ import attrs
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.combined.cluster import OWNER_KEY, OperatedCluster
 from dynamo.sim.combined.durability import DurabilityChecker
-from dynamo.sim.combined.ledger import Ledger, Write
+from dynamo.sim.combined.ledger import Excuse, Ledger, Write
 
 
 @attrs.frozen
@@ -33,13 +33,22 @@ class AccessCheck:
         write = next(self.ledger.writes("stored"), None)
         for path, key_id in self.ledger.settings:
             if write and path == "/v1/keys" and self.cluster.requires_keys:
-                values = self.ledger.list_allowed_values((path, key_id), with_excuses=True)
-                method = "DELETE" if key_id in values else "GET"
-                self._expect_refusal(method, write, key_id)
+                may_exist, may_be_back = (
+                    key_id in self.ledger.list_allowed_values((path, key_id), with_excuses=flag)
+                    for flag in (False, True)
+                )
+                if not may_exist:
+                    excuse = Excuse.MAJORITY_LOST if may_be_back else None
+                    self._expect_refusal("GET", write, key_id, excuse)
+                if may_be_back:
+                    self._expect_refusal("DELETE", write, key_id)
 
-    def _expect_refusal(self, method: str, write: Write, key_id: str) -> None:
-        message = f"A client with the key {key_id!r} may {method} {write}."
-        self.checks.record_check("I32", message * self._is_allowed(method, write, key_id))
+    def _expect_refusal(
+        self, method: str, write: Write, key_id: str, excuse: Excuse | None = None
+    ) -> None:
+        is_allowed = self._is_allowed(method, write, key_id)
+        client = f"A client with the key {key_id!r}"
+        self.checks.judge("I32", is_allowed, excuse, client, f"may {method} {write}")
 
     def _is_allowed(self, method: str, write: Write, key_id: str) -> bool:
         cluster = self.cluster

@@ -1,12 +1,11 @@
 """Deletes lists of files, and resends each list after a later write, as a load balancer may.
 
 A list carries no contexts. So its effect is only certain with a strict quorum whose replicas have
-neither changed nor been damaged. In all other cases its files become uncertain.
+not changed. In all other cases its files become uncertain.
 """
 
 from __future__ import annotations
 
-from math import inf
 from typing import Literal
 
 import msgspec
@@ -48,9 +47,9 @@ class BulkDeleteClient(FileClient):
         files = [self._ledger.add_file(bucket) for _ in range(LISTED_FILES)]
         writes = await gatherResults([Deferred.fromCoroutine(self._write(host, f)) for f in files])
         is_stored = is_member and all(write.state == "stored" for write in writes)
-        if is_stored and await self._delete_list(host, layout, writes, "removed"):
+        if is_stored and await self.delete_list(host, layout, writes, "removed"):
             later_write = await self._write(host, files[0])
-            await self._delete_list(host, layout, [later_write, *writes[1:]], "stored")
+            await self.delete_list(host, layout, [later_write, *writes[1:]], "stored")
         self.pending_count -= 1
 
     async def _write(self, host: str, file: ClientFile) -> Write:
@@ -59,7 +58,7 @@ class BulkDeleteClient(FileClient):
         file.has_marker = file.bucket.is_versioned
         return file.writes[-1]
 
-    async def _delete_list(
+    async def delete_list(
         self, host: str, layout: Layout, writes: list[Write], outcome: Literal["stored", "removed"]
     ) -> bool:
         """Return True if all files are deleted. `outcome` is what becomes of a stored write."""
@@ -77,8 +76,12 @@ class BulkDeleteClient(FileClient):
         self.response_counts[f"bulk delete {status}"] += 1
         self._cluster.world.trace.add("client", f"{host} DELETE {path} {keys}: {status}")
         deleted_keys = msgspec.json.decode(response.body)["deleted"] if status == 200 else []
-        is_unchanged = self._cluster.layout == layout and self._checks.last_damage_at == -inf
-        if bucket.is_strict and is_unchanged and not bucket.is_versioned:
-            for write in affected:
-                write.state = outcome if write.file.key in deleted_keys else "uncertain"
+        is_certain = bucket.is_strict and not bucket.is_versioned and self._cluster.layout == layout
+        for write in affected if is_certain else ():
+            if write.file.key not in deleted_keys:
+                continue
+            if excuse := self._checks.find_replica_excuse(write.file):
+                self._checks.judge("I3", False, excuse, write, "has an unknown outcome")
+            else:
+                write.state = outcome
         return deleted_keys == keys

@@ -192,6 +192,10 @@ class OperatedCluster:
     def directory_of(self, name: str) -> DataDirectory:
         return self.directories[self.drives[name]]
 
+    def member_of(self, drive_name: str) -> str:
+        """Return the member in whose name one of `surviving_drives` is used."""
+        return drive_name.removesuffix("/volume").partition("@")[0]
+
     def surviving_drives(self) -> dict[str, MonitoredDrive]:
         """Return the drives of members and of their clones, and the volumes that will return."""
         drives = {n: drive for n, drive in self.drives.items() if n not in self.world.absent}

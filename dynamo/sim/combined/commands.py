@@ -9,9 +9,10 @@ from dynamo.kernel.hosts import hosts_of
 from dynamo.sim.clients.http_client import Response
 from dynamo.sim.combined.client import EXPIRING_PREFIX, TRANSIENT_PREFIX
 from dynamo.sim.combined.cluster import KEY_SECRET
+from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.episodes import DISK_SIZES
 from dynamo.sim.combined.faults import StepRunner
-from dynamo.sim.combined.ledger import Ledger, Setting, SettingChange, existence_of
+from dynamo.sim.combined.ledger import Excuse, Ledger, Setting, SettingChange, existence_of
 from dynamo.sim.combined.plan import MEMBERS_MAX
 from dynamo.sim.world.plan import PlannedBucket, PlannedFault
 
@@ -52,6 +53,7 @@ CLOCK_SPREAD_S = 1.0
 @attrs.define(eq=False, repr=False)
 class CommandRunner(StepRunner):
     _ledger: Ledger
+    _checks: DurabilityChecker
     _key_ids: list[str] = attrs.field(factory=list, init=False)
 
     def run_step(self, step: PlannedFault) -> bool:
@@ -227,6 +229,9 @@ class CommandRunner(StepRunner):
         )
         if is_over and really_ends_at <= latest_time:
             self._ledger.purges.append(SettingChange(None, 0))
+            if really_ends_at > world.elapsed() + CLOCK_SPREAD_S:
+                bucket = "The bucket 'deletable'"
+                self._checks.judge("I26", True, Excuse.WRONG_CLOCK, bucket, "is purged early")
         else:
             world.schedule.callLater(GRACE_POLL_S, self._watch_grace, ends_at, really_ends_at)
 

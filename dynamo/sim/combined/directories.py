@@ -14,7 +14,7 @@ from dynamo.sim.combined.cluster import DataDirectory
 from dynamo.sim.combined.collisions import CollisionWatch, Trial
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.faults import StepRunner
-from dynamo.sim.combined.ledger import Ledger, SettingChange
+from dynamo.sim.combined.ledger import Excuse, Ledger, SettingChange, Write
 from dynamo.sim.combined.store_mistakes import Mistake
 from dynamo.sim.world.disk import DriveSnapshot
 from dynamo.sim.world.plan import PlannedFault
@@ -46,6 +46,7 @@ class _Snapshot:
     """The members of the whole cluster."""
 
     held_since: float | None
+    clock_error_s: float
 
     purges: tuple[SettingChange, ...]
     """The purges of the bucket `deletable` that were requested before the snapshot."""
@@ -107,6 +108,7 @@ class DirectoryRunner(StepRunner):
             cluster.world.elapsed(),
             cluster.members(),
             self._held_since,
+            cluster.clock_error_s,
             tuple(self._ledger.purges),
         )
         return True
@@ -119,15 +121,11 @@ class DirectoryRunner(StepRunner):
             return False
         snapshots = [self._snapshots[host] for host in hosts]
         held_since = self._find_common_hold(hosts)
-        # A hold delays no delete, and a purge is the delete of all files of its bucket.
-        is_purged = any(purge.is_acknowledged for each in snapshots for purge in each.purges)
-        held_writes = [
-            write
+        hold_excuses = {
+            write: self._find_hold_excuse(write, snapshots, held_since)
             for write in self._ledger.writes("stored")
-            if write.stored_at < held_since
-            and not (write.loss_excuse or write.successor)
-            and not (is_purged and write.file.bucket.name == "deletable")
-        ]
+            if write.stored_at < held_since and not write.successor
+        }
         rng = self._step_rng(step)
         for host in hosts:
             cluster.powered_off.add(host)
@@ -141,19 +139,32 @@ class DirectoryRunner(StepRunner):
                 for name in snapshot.drives:
                     self._load(name, snapshot, name)
         self._checks.record_restored_parts(hosts)
-        for write in held_writes:
-            message = f"No snapshot has {write}, although a hold was confirmed."
-            self._checks.record_check("I1", message if write.loss_excuse else "")
+        for write, excuse in hold_excuses.items():
+            symptom = "is in no snapshot, although a hold was confirmed"
+            self._checks.judge("I1", bool(write.loss_excuse), excuse, write, symptom)
         return True
 
     def _find_common_hold(self, hosts: Sequence[str]) -> float:
-        """Return the start of a hold that covers the snapshots of all hosts, if all are intact."""
+        """Return the start of a hold that covers the snapshots of all hosts."""
         starts = {self._snapshots[host].held_since for host in hosts}
         held_since = starts.pop()
         if starts or held_since is None or set(hosts) != set(hosts_of(self.cluster.members())):
             return -inf
-        is_intact = self._checks.last_damage_at == -inf and not self.cluster.clock_error_s
-        return held_since if is_intact else -inf
+        return held_since
+
+    def _find_hold_excuse(
+        self, write: Write, snapshots: Sequence[_Snapshot], held_since: float
+    ) -> Excuse | None:
+        """Return why the snapshots of a hold may lack a write."""
+        # A hold delays no delete, and a purge is the delete of all files of its bucket.
+        is_purged = any(purge.is_acknowledged for each in snapshots for purge in each.purges)
+        if is_purged and write.file.bucket.name == "deletable":
+            return Excuse.PURGED_IN_HOLD
+        if any(each.taken_at + each.clock_error_s > held_since + HOLD_S for each in snapshots):
+            return Excuse.WRONG_CLOCK
+        if write.damaged_at > -inf:
+            return write.loss_excuse or Excuse.REPLICA_LOST
+        return write.loss_excuse or self._checks.find_replica_excuse(write.file)
 
     def _is_restorable(self, host: str, targets: Sequence[str]) -> bool:
         """Refuse a restore that could bring back the ring of members that no longer exist."""

@@ -62,7 +62,6 @@ class DurabilityChecker:
         self.journal_gaps = JournalGaps(cluster.world.elapsed)
         self.damaged_hosts: set[str] = set()
         """The hosts that a fault has rolled back or emptied."""
-        self.last_damage_at = -inf
         self.has_restores = False
         self.purged_writes: dict[Write, None] = {}
         """The removed writes that had disappeared from all drives before a fault."""
@@ -90,37 +89,45 @@ class DurabilityChecker:
             self._tally.record_pass(invariant)
 
     def judge(
-        self, invariant: str, is_violated: bool, excuse: Excuse | None, write: Write, symptom: str
+        self,
+        invariant: str,
+        is_violated: bool,
+        excuse: Excuse | None,
+        subject: Write | str,
+        symptom: str,
     ) -> None:
-        """Record one check of a write, or count its excuse."""
+        """Record one check of a write, file or setting, or count the excuse that waives it."""
         if excuse:
-            self.count_excuse(excuse, is_needed=is_violated)
-        elif is_violated:
-            copies = self.inspector.describe_copies(write.number, self.read_drives())
-            self.record_check(invariant, f"The {write.state} {write} {symptom}. {copies}")
-        else:
+            self.covered[excuse.label] += 1
+            self.excused[excuse.label] += is_violated
+        elif not is_violated:
             self.record_check(invariant, "")
-
-    def count_excuse(self, excuse: Excuse, *, is_needed: bool) -> None:
-        self._count_label(excuse.name.lower().replace("_", " "), is_needed=is_needed)
-
-    def _count_label(self, label: str, *, is_needed: bool) -> None:
-        self.covered[label] += 1
-        self.excused[label] += is_needed
+        elif isinstance(subject, Write):
+            copies = self.inspector.describe_copies(subject.number, self.read_drives())
+            self.record_check(invariant, f"The {subject.state} {subject} {symptom}. {copies}")
+        else:
+            self.record_check(invariant, f"{subject} {symptom}.")
 
     def check_orphans(self, host: str) -> list[str]:
         """Check that a loss or a restore explains each reported orphan. Return their ids."""
         orphans = self._cluster.get_json(host, "/v1/orphans").get("files", ())
         for orphan in orphans:
-            if orphan["key"] in self._keys_on_lost_drives:
-                self._count_label("orphan after loss", is_needed=True)
-            else:
-                message = f"{orphan['bucket']}/{orphan['key']} has orphaned fragments"
-                self.record_check("I31", f"{message}, but no lost drive knew of the file.")
+            excuse = (
+                Excuse.ORPHAN_AFTER_LOSS if orphan["key"] in self._keys_on_lost_drives else None
+            )
+            symptom = "has orphaned fragments, but no lost drive knew of the file"
+            self.judge("I31", True, excuse, f"{orphan['bucket']}/{orphan['key']}", symptom)
         return [orphan["id"] for orphan in orphans]
 
-    def was_on_lost_drive(self, file: ClientFile) -> bool:
-        return file.key in self._keys_on_lost_drives
+    def find_replica_excuse(self, file: ClientFile) -> Excuse | None:
+        """Excuse a file's quorums if a fault has taken a replica of it, or has duplicated one."""
+        drives = self.read_drives()
+        names = [self._cluster.member_of(drive.member) for drive in drives]
+        is_lost = file.key in self._keys_on_lost_drives or any(
+            names.count(name) > 1 and file.key in self.inspector.list_known_files(drive)
+            for name, drive in zip(names, drives, strict=True)
+        )
+        return Excuse.REPLICA_LOST if is_lost else None
 
     def record_first_writes(self) -> None:
         """Note the writes that have reached all owners before the first step."""
@@ -173,7 +180,7 @@ class DurabilityChecker:
         self._follow_moves(drives)
         trial_writes = [w for w in self._ledger.trial_writes if w not in self._expired_writes]
         for write in (*self._ledger.writes("stored"), *trial_writes):
-            if write.loss_excuse or _survives(write, drives):
+            if write.loss_excuse or self._survives(write, drives):
                 self.record_check("I26", "")
             elif self._world.elapsed() - write.damaged_at < CONFIRMATION_S:  # Also if it is `inf`.
                 write.loss_excuse = Excuse.CONFIRMED_COPY_LOST
@@ -187,7 +194,7 @@ class DurabilityChecker:
                 write.damaged_at = self._world.elapsed()
         self._end_trials(drives)
         for write in list(self.revived_writes):
-            if not (_survives(write, drives) or self._is_being_purged(write)):
+            if not (self._survives(write, drives) or self._is_being_purged(write)):
                 self.judge("I26", True, None, write, "was restored and served, and then erased")
                 del self.revived_writes[write]
         evicted_drives = [d for d in drives if self._cluster.layout.is_evicted(d.member)]
@@ -236,7 +243,7 @@ class DurabilityChecker:
                 or self.journal_gaps.has_dropped(write)
             ):
                 self._expired_writes.add(write)
-                self._count_label("expired on trial", is_needed=True)
+                self.judge("I26", True, Excuse.EXPIRED_ON_TRIAL, write, "has expired")
 
     def _end_trials(self, drives: Sequence[DriveContents]) -> None:
         """Let no more writes expire once their trial machines have merged."""
@@ -245,7 +252,7 @@ class DurabilityChecker:
             if all(self._cluster.directory_of(host).is_established for host in hosts):
                 hosts.clear()
                 self._ledger.trial_writes.remove(write)
-                if _survives(write, drives) and write not in self._expired_writes:
+                if self._survives(write, drives) and write not in self._expired_writes:
                     write.state = "stored"
 
     @contextmanager
@@ -255,8 +262,6 @@ class DurabilityChecker:
         yield
         drives = self.read_drives()
         hosts = set(map(host_of, members))
-        if cause in ("fault", "corruption"):
-            self.last_damage_at = self._world.elapsed()
         if cause == "fault":
             self.damaged_hosts |= hosts
             deleted_chunks = list_chunks_of_deleted_parts(drives_before)
@@ -305,7 +310,7 @@ class DurabilityChecker:
         if has_lost_parts:
             write.damaged_at = self._world.elapsed()
         # Unreferenced chunks from abandoned transfers do not count, since they expire.
-        numbers = [number, *self._list_possible_successors(write, drives)]
+        numbers = self._list_equivalents(write, drives)
         if not any(inspector.is_self_sufficient(n, drives) for n in numbers):
             # A corrupt file must stay listed, until its record is lost with a disk.
             had_record = any(number in drive.writes for drive in drives_before)
@@ -313,12 +318,16 @@ class DurabilityChecker:
             if not write.loss_excuse or (has_lost_record and cause == "fault"):
                 write.loss_excuse = EXCUSES[cause]
 
-    def _list_possible_successors(self, write: Write, drives: Sequence[DriveContents]) -> list[int]:
-        """Return the number of a write's successor, unless the write's record has replaced it."""
+    def _survives(self, write: Write, drives: Sequence[DriveContents]) -> bool:
+        return any(is_recoverable(n, drives) for n in self._list_equivalents(write, drives))
+
+    def _list_equivalents(self, write: Write, drives: Sequence[DriveContents]) -> list[int]:
+        """Return a write's number, and its successor's unless the write has replaced that."""
+        if write.successor is None:
+            return [write.number]
         owners = [drive for drive in drives if write.number in drive.writes]
-        if write.successor is None or self.inspector.has_removal(write.successor.number, owners):
-            return []
-        return [write.successor.number]
+        has_lost = self.inspector.has_removal(write.successor.number, owners)
+        return [write.number] if has_lost else [write.number, write.successor.number]
 
     def _assess_removal(self, write: Write, drives: Sequence[DriveContents]) -> None:
         """Note if a fault has taken the evidence of a write's removal from the ring."""
@@ -408,9 +417,3 @@ class DurabilityChecker:
     def _read_apparent_contents(self) -> list[DriveContents]:
         drives = self._cluster.drives
         return self.inspector.apparent_contents({n: drives[n] for n in self._world.running()})
-
-
-def _survives(write: Write, drives: Sequence[DriveContents]) -> bool:
-    return is_recoverable(write.number, drives) or bool(
-        write.successor and is_recoverable(write.successor.number, drives)
-    )

@@ -66,9 +66,10 @@ class FinalCheck:
         self._documents.clear()
         exists = bool(self._read_setting(existence_of(bucket.name), host))
         purges = self.ledger.purges
-        if exists and any(purge.is_acknowledged and not purge.is_destroyed for purge in purges):
-            self.checks.record_check("I3", "A purged bucket is back.")
-        elif not exists and not purges:
+        if acknowledged := [purge for purge in purges if purge.is_acknowledged]:
+            excuse = Excuse.MAJORITY_LOST if all(p.is_destroyed for p in acknowledged) else None
+            self.checks.judge("I3", exists, excuse, "A purged bucket", "is back")
+        if not exists and not purges:
             self.checks.record_check("I1", "A deleted bucket cannot be undeleted.")
         elif not exists:
             self.gone_writes += (w for w in self.ledger.writes() if w.file.bucket is bucket)
@@ -80,11 +81,15 @@ class FinalCheck:
         expected = self.ledger.list_allowed_values(setting, with_excuses=False)
         allowed = self.ledger.list_allowed_values(setting, with_excuses=True)
         values = {host: self._read_setting(setting, host) for host in self.cluster.running_hosts()}
-        if any(value not in expected for value in allowed):
-            is_needed = any(value not in expected for value in values.values())
-            self.checks.count_excuse(Excuse.MAJORITY_LOST, is_needed=is_needed)
-        message = f"The hosts show {setting} as {values}, instead of one of {expected}."
-        self.checks.record_check("I29", message * any(v not in allowed for v in values.values()))
+        is_lost = any(value not in expected for value in allowed)
+        is_excused = is_lost and all(value in allowed for value in values.values())
+        self.checks.judge(
+            "I29",
+            any(value not in expected for value in values.values()),
+            Excuse.MAJORITY_LOST if is_excused else None,
+            f"The setting {setting}",
+            f"is shown as {values}, instead of one of {expected}",
+        )
 
     def _read_setting(self, setting: Setting, host: str) -> object:
         """Return a field of a document, or the id of a listed access key. None if it is unset."""

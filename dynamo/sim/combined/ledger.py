@@ -31,6 +31,16 @@ class Excuse(Enum):
     OPEN_DOWNLOAD = "Owners keep the chunks of a download for five minutes if they miss its end."
     CORRUPT_ROW = "may report wrong totals and keep unused chunks until it restarts"
     RESTORED_PARTS = "Parts of an upload that ran during the snapshots can take space"
+    ORPHAN_AFTER_LOSS = "Fragments are orphaned if no node has their file's record or evidence"
+    EXPIRED_ON_TRIAL = "A write or delete in one erases the other's file of that name."
+    LOCKED_RECORD_LOST = "With object lock, a version without an intact record cannot be deleted"
+    REPLICA_LOST = "The write is then on fewer than W disks."
+    WRONG_CLOCK = "Files expire, locks end and deleted buckets are purged too soon."
+    PURGED_IN_HOLD = "It can no longer be undeleted."
+
+    @property
+    def label(self) -> str:
+        return self.name.lower().replace("_", " ")
 
 
 @attrs.define(eq=False)

@@ -9,6 +9,7 @@ which version is current, so that is checked here.
 from __future__ import annotations
 
 from collections.abc import Coroutine
+from math import inf
 from random import Random
 from typing import Any
 
@@ -25,7 +26,7 @@ from dynamo.sim.clients.http_client import Response, request_bytes
 from dynamo.sim.combined.client import INLINE_BYTES, FileClient, list_served
 from dynamo.sim.combined.cluster import OperatedCluster
 from dynamo.sim.combined.durability import DurabilityChecker
-from dynamo.sim.combined.ledger import ClientFile, Ledger, Write
+from dynamo.sim.combined.ledger import ClientFile, Excuse, Ledger, Write
 from dynamo.sim.world.plan import Plan, PlannedFault
 
 SCENARIOS_PER_S = 0.4
@@ -59,6 +60,9 @@ class _Request:
     older_write: Write | None = None
     """A write of the target that was on a drive before the request, and must lose to its copy."""
 
+    order_excuse: Excuse | None = None
+    """Why the copy may lose to `older_write` nevertheless."""
+
 
 class MoveClient:
     def __init__(
@@ -73,6 +77,7 @@ class MoveClient:
         self._collision_client = FileClient(cluster, ledger, plan, stream="colliding files")
         self._collision_rng = Random(f"{plan.seed}:colliding moves")
         self._requests: list[_Request] = []
+        self._has_wrong_clocks = False
         self.is_active = "moves" in plan.features
         self.pending_count = 0
         self.response_counts = self._client.response_counts
@@ -97,6 +102,10 @@ class MoveClient:
 
     def prepare_for(self, step: PlannedFault) -> None:
         """Begin moves and uploads, so that a fault meets them in different phases."""
+        if step.kind.startswith("clock"):
+            self._has_wrong_clocks = True
+            for request in self._requests:
+                self._excuse_order(request)
         hosts = [host for host in step.targets if host in self._cluster.running_hosts()]
         if not (self.is_active and hosts and step.kind in INTERRUPTING_KINDS):
             return
@@ -181,7 +190,7 @@ class MoveClient:
     async def _replace_upload(self, host: str, old_write: Write) -> None:
         """Upload a file, and give its name to another one, even if the upload has failed."""
         await self._upload(host, old_write)
-        await self._take_name(old_write)
+        await self.take_name(old_write)
 
     async def _replace_backed_up(self) -> None:
         """Back a file up, erase it, and give its name to another one. Then restore the backup."""
@@ -203,15 +212,15 @@ class MoveClient:
         # A wrong clock could order the tombstone after the copy.
         is_erasable = bool(old_write.version_id) or not self._checks.has_wrong_clocks
         if is_erasable and await self._client.erase(host, old_write):
-            await self._take_name(old_write)
+            await self.take_name(old_write)
             restore = protocol.RecordsToRestore(bucket.name, bucket.bucket_id, records)
             await self._post("restore", "/v1/backup/files", protocol.frame(restore))
 
     # Their steps.
 
-    async def _take_name(self, old_write: Write) -> None:
+    async def take_name(self, old_write: Write) -> None:
         """Move or copy a file onto a write that is older by more than healthy clocks differ."""
-        is_older = self._was_on_drive(old_write) and not self._checks.has_wrong_clocks
+        is_older = self._was_on_drive(old_write)
         await self._sleep(CLOCK_SKEW_MS / 1000)
         if old_write in self._ledger.trial_writes or (write := await self._take_source()) is None:
             return
@@ -220,9 +229,17 @@ class MoveClient:
             old_write.state = "uncertain"
         if is_older:
             request.older_write = old_write
+            self._excuse_order(request)
         else:
             request.copies[write].successor = old_write
         await self._send(request)
+
+    def _excuse_order(self, request: _Request) -> None:
+        """Let a copy lose to the older write if a clock was wrong before its acknowledgment."""
+        for copy in request.copies.values():
+            if self._has_wrong_clocks and request.older_write and copy.stored_at == inf:
+                copy.successor = request.older_write
+                request.order_excuse = Excuse.WRONG_CLOCK
 
     async def _take_source(self) -> Write | None:
         """Reserve a file of any client that has one write, or else try to upload one."""
@@ -349,7 +366,8 @@ class MoveClient:
                 served = list_served(request.target, self._read_current(request.target))
                 symptom = f"is a copy, and has lost to the older {request.older_write}"
                 has_lost = served == [request.older_write]
-                self._checks.judge("I1", has_lost, copy.loss_excuse, copy, symptom)
+                excuse = copy.loss_excuse or request.order_excuse
+                self._checks.judge("I1", has_lost, excuse, copy, symptom)
 
     def _check_source(self, request: _Request) -> None:
         """Check that a delete marker hides the version that was moved, and no later one."""
@@ -362,8 +380,10 @@ class MoveClient:
             is_lost = copy.state == "uncertain" and not self._was_on_drive(copy)
             symptom = "is hidden by a move that has not copied it"
             checks.judge("I1", is_lost, write.loss_excuse, write, symptom)
-        elif write is request.deleted_write and not checks.was_on_lost_drive(write.file):
-            checks.judge("I3", response.body == write.body, None, write, "is current after a move")
+        elif write is request.deleted_write:
+            is_current = response.body == write.body
+            excuse = checks.find_replica_excuse(write.file)
+            checks.judge("I3", is_current, excuse, write, "is current after a move")
 
     def _read_current(self, file: ClientFile) -> Response:
         return self._world.schedule.wait(self._client.read_current(self._cluster.pick_host(), file))

@@ -13,13 +13,21 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import attrs
+import msgspec
 
-from dynamo.kernel.hosts import format_member, host_of
+from dynamo.kernel.assembly.background import RESUME
+from dynamo.kernel.background.snapshot_hold import HOLD_CLAUSE, HOLD_REASON
+from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.layout.host_processes import MISSED_ROTATION
+from dynamo.kernel.membership.layout.progress import DISK_BLOCKER
 from dynamo.kernel.model.merge_conflicts import read_conflict
+from dynamo.kernel.rebalance.partition_pull import DISK_FULL_MESSAGE
+from dynamo.kernel.replica.headroom import PAUSED_MESSAGE
 from dynamo.kernel.ring.capacity import compute_headroom
 from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME
+from dynamo.ops.problems.api import DetailedProblemJson
 from dynamo.sim.combined.access_check import AccessCheck
+from dynamo.sim.combined.advice import Advice, has_command
 from dynamo.sim.combined.client import CHUNKS_MAX, FileClient, list_served
 from dynamo.sim.combined.cluster import OperatedCluster
 from dynamo.sim.combined.collisions import CollisionWatch
@@ -32,11 +40,15 @@ from dynamo.sim.combined.ledger import (
     Write,
     existence_of,
 )
+from dynamo.sim.combined.loss_reports import (
+    ExcusedLosses,
+    list_damaged_writes,
+    list_recordless_writes,
+)
 from dynamo.sim.combined.plan import CHUNK_BYTES
-from dynamo.sim.combined.truth import DriveContents, has_content, is_recoverable
+from dynamo.sim.combined.truth import DriveContents, is_recoverable
 from dynamo.sim.world.monitored_disk import READ_ERROR
 from dynamo.sim.world.plan import PlannedFault
-from dynamo.text.phrases import format_names
 
 POLL_S = 4.0
 
@@ -53,19 +65,20 @@ LASTING_PROBLEMS = frozenset(
 ) | {"fragments_orphaned"}
 """Warnings that say nothing about the files that must be served."""
 
-DAMAGE_PROBLEMS = frozenset(("files_lost", "copies_damaged", "fragments_missing"))
+SPACE_PROBLEMS = ("disk_full", "disk_fills", "transfer_paused", "conversion_waits")
+SPACE_MESSAGES = (DISK_FULL_MESSAGE, PAUSED_MESSAGE, DISK_BLOCKER)
 
-UNDELETABLE = "without an intact record cannot be deleted"
 
+class Fix(NamedTuple):
+    """What the operator can do about a fault that exists."""
 
-class BlockingFault(NamedTuple):
-    """An active fault that may block a change, and its fix."""
+    name: str
 
-    pattern: str
-    """A regular expression for the cluster messages that report this fault."""
+    is_advised: bool
+    """True if the cluster has reported the fault."""
 
-    remedy: Callable[[], object]
-    """Applies the fix. Returns False on failure."""
+    apply: Callable[[], object]
+    """Returns False on failure."""
 
 
 @attrs.define(eq=False)
@@ -92,10 +105,10 @@ class SimulatedOperator:
             advice = self._read_advice(is_stalled=world.elapsed() - last_fix_at >= STALLED_S)
             if world.elapsed() > min(last_fix_at + STUCK_S, deadline):
                 change = f"{cluster.describe_unfinished_change()}. {self.describe_unfreed()}"
-                message = f"A change is stuck: {change} The cluster says: {advice or 'nothing'}"
+                message = f"A change is stuck: {change} The cluster says: {advice}"
                 self.checks.record_check("I28", message)
                 return False
-            if self._follow(advice, *self._list_faults(), *self._list_blocking_files()):
+            if self._follow(advice, *self._list_faults(advice), *self._list_blocking_files(advice)):
                 last_fix_at = world.elapsed()
         self.checks.record_check("I28", "")
         return True
@@ -107,7 +120,7 @@ class SimulatedOperator:
         started_at = world.elapsed()
         while True:
             self._end_faults()  # A restarted process may inherit paused tasks.
-            if not (complaint := self._find_complaint()):
+            if (complaint := self._find_complaint()) is None:
                 self.checks.record_check("I15", "")
                 return True
             if world.elapsed() > started_at + RECOVERY_TIMEOUT_S:
@@ -117,10 +130,14 @@ class SimulatedOperator:
             self._follow(complaint)
             if world.elapsed() > started_at + STUCK_S:
                 # Anti-entropy copies no record of a lost file, which could replace an intact one.
-                lost_files = (*self._list_lost_files(), *self._list_lost_copies())
-                lost_files += tuple(self._list_lost_overwrites())
-                problems = self._read_problems()
-                self._follow(_quote(problems), *lost_files, *self._list_corrupt_stores(problems))
+                advice = self._read_problems()
+                self._follow(
+                    advice,
+                    *self._list_lost_files(advice),
+                    *self._list_lost_copies(advice),
+                    *self._list_lost_overwrites(advice),
+                    *self._list_corrupt_stores(advice),
+                )
             world.run_for(POLL_S)
 
     def restore_set_aside(self) -> list[Write]:
@@ -147,8 +164,9 @@ class SimulatedOperator:
         for bucket in cluster.get_json(host, "/v1/deleted-buckets").get("buckets", ()):
             cluster.request(host, "POST", f"/v1/deleted-buckets/{bucket['name']}/purge")
         self._abort_uploads()  # A restore reopens them.
-        orphans = BlockingFault("fragments_orphaned", self._discard_orphans)
-        self._follow(_quote(self._read_problems()), orphans)
+        advice = self._read_problems()
+        has_orphans = advice.has_code("fragments_orphaned")
+        self._follow(advice, Fix("discard orphans", has_orphans, self._discard_orphans))
 
     def _abort_uploads(self) -> bool:
         cluster = self.cluster
@@ -158,18 +176,15 @@ class SimulatedOperator:
             for key, upload in re.findall("<Key>(.*?)</Key><UploadId>(.*?)<", listing):
                 cluster.request(host, "DELETE", f"/{name}/{key}?uploadId={upload}")
         # Only the status names an upload that has ended.
-        command = r"abort-multipart-upload --bucket=(\S+) --key=(\S+) --upload-id=(\w+)"
-        for bucket, key, upload_id in dict.fromkeys(
-            re.findall(command, str(self._read_problems()))
-        ):
-            cluster.request(host, "DELETE", f"/{bucket}/{key}?uploadId={upload_id}")
+        for bucket, subject in self._read_problems().list_subjects("upload"):
+            cluster.request(host, "DELETE", f"/{bucket}/{subject.name}?uploadId={subject.id}")
         return False
 
     def _list_set_aside(self) -> Iterator[tuple[str, Any]]:
         cluster = self.cluster
         for member in cluster.world.running():
             page = cluster.get_json(member, "/v1/aside")
-            if page.get("count") and "[files_set_aside]" in _quote(self._read_problems()):
+            if page.get("count") and self._read_problems().has_code("files_set_aside"):
                 yield member, page
 
     def _discard_orphans(self) -> bool:
@@ -192,74 +207,49 @@ class SimulatedOperator:
                 cluster.request(host, "POST", path, {"keep": "younger" if is_younger else "older"})
         return False
 
-    def _find_complaint(self) -> str:
-        """Return what keeps the cluster from being healthy, in its own words, or ""."""
+    def _find_complaint(self) -> Advice | None:
+        """Return what keeps the cluster from being healthy, except reports of excused losses."""
         cluster = self.cluster
-        all_problems = self._read_problems()
-        undeletable_writes = self._list_undeletable_writes(all_problems)
-        has_damage = bool(self._list_damaged_writes() or undeletable_writes)
-        tolerated_codes = LASTING_PROBLEMS | (DAMAGE_PROBLEMS if has_damage else frozenset())
-        problems = [
-            problem
-            for problem in all_problems
-            if problem["code"] not in tolerated_codes
-            and not (undeletable_writes and self._awaits_backup(problem, undeletable_writes))
-        ]
-        if any(problem["severity"] != "note" for problem in problems):
-            return _quote(problems)
-        if not self.checks.check_redundancy_report(cluster.pick_host()) and not has_damage:
-            report = cluster.get_json(cluster.pick_host(), "/v1/redundancy")
-            return f"Its redundancy is {report}. {_quote(problems)}"
-        return cluster.describe_unfinished_change()
+        advice = self._read_problems()
+        losses = ExcusedLosses(cluster, self.ledger, self.checks, advice)
+        problems = []
+        reported_writes: list[Write] = []
+        for problem in advice.problems:
+            if writes := losses.explain_problem(problem):
+                reported_writes += writes
+            elif problem.code not in LASTING_PROBLEMS:
+                problems.append(problem)
+        if advice.silent_hosts or any(problem.severity != "note" for problem in problems):
+            return attrs.evolve(advice, problems=problems)
+        if not self.checks.check_redundancy_report(cluster.pick_host()):
+            host = cluster.pick_host()
+            report = cluster.get_json(host, "/v1/redundancy?partitions=true")
+            grades = enumerate(report.pop("by_partition", ()))
+            partitions = [number for number, grade in grades if grade["state"] != "healthy"]
+            if not (partitions and (writes := losses.explain_partitions(host, partitions))):
+                return Advice(problems, [f"Its redundancy is {report}."])
+            reported_writes += writes
+        if change := cluster.describe_unfinished_change():
+            return Advice(waits_for=[change])
+        for write in dict.fromkeys(reported_writes):
+            self.checks.judge("I15", True, losses.excuses[write], write, "is reported as damaged")
+        return None
 
-    def _list_undeletable_writes(self, problems: list[Any]) -> list[Write]:
-        """Return the versions without a record that object lock keeps, if the status says so."""
-        advice = " ".join(step["text"] for problem in problems for step in problem.get("do", ()))
-        writes = self._list_recordless_writes() if UNDELETABLE in advice else []
-        return [write for write in writes if write.version_id and write.file.bucket.has_locks]
-
-    def _awaits_backup(self, problem: Any, writes: list[Write]) -> bool:
-        """Return True if a problem has no other cause than the corrupt records of these writes."""
-        if problem["code"] == "compaction_blocked" and "is corrupt" in problem["means"]:
-            keys = {write.file.key.encode() for write in writes}
-            return any(
-                drive.corrupt_keys and drive.corrupt_keys <= keys
-                for drive in self.checks.read_drives()
-                if drive.member == problem["about"]
-            )
-        members = [name for name in self.cluster.world.running() if self._is_blocked(name, writes)]
-        names = format_names(set(map(format_member, members)))
-        return bool(members) and problem["says"] == f"Replicas have yet to be copied to {names}."
-
-    def _is_blocked(self, member: str, writes: list[Write]) -> bool:
-        """Return True if a member's disk recovery lacks only partitions of these writes."""
-        node = self.cluster.world.node(member)
-        buckets = node.kernel.storage.buckets
-        partitions = {
-            node.view.ring.partition(bucket.bucket_id, key)
-            for write in writes
-            if (bucket := buckets.get(write.file.bucket.name))
-            for key in self.checks.inspector.list_record_keys(write.number)
-        }
-        puller = node.background.disk_recovery.puller
-        missing = {pair[0] for pairs in puller.state.incomplete_pairs() for pair in pairs}
-        return "is corrupt" in puller.blocked_reason() and missing <= partitions
-
-    def _follow(self, advice: str, *obstacles: BlockingFault) -> bool:
+    def _follow(self, advice: Advice, *fixes: Fix) -> bool:
         """Apply the fixes that the advice calls for. Return True if any has succeeded."""
         is_fixed = False
-        for obstacle in (*obstacles, *self._list_decisions()):
-            if re.search(obstacle.pattern, advice):
-                self.cluster.world.trace.add("operator", f"acts on {obstacle.pattern!r}: {advice}")
-                is_fixed |= obstacle.remedy() is not False
+        for fix in (*fixes, *self._list_decisions(advice)):
+            if fix.is_advised:
+                self.cluster.world.trace.add("operator", f"tries to {fix.name}: {advice}")
+                is_fixed |= fix.apply() is not False
         return is_fixed
 
     def _end_faults(self) -> None:
         """Heal all faults, whether or not the cluster has reported them."""
         for drive in self.cluster.drives.values():
             drive.misread_chunks()
-        for obstacle in list(self._list_faults()):
-            obstacle.remedy()
+        for fix in list(self._list_faults(Advice())):
+            fix.apply()
 
     def _distribute_secret(self) -> bool:
         """Restart the nodes that have missed a rotation, with the new secret."""
@@ -278,63 +268,74 @@ class SimulatedOperator:
             cluster.kill(name)
         return bool(names)
 
-    def _read_advice(self, *, is_stalled: bool) -> str:
+    def _read_advice(self, *, is_stalled: bool) -> Advice:
         cluster = self.cluster
         if not cluster.running_hosts():
-            return f"No answer from {', '.join(sorted(cluster.powered_off))}."
+            return Advice(silent_hosts=sorted(cluster.powered_off))
         change = cluster.get_json(cluster.pick_active_host(), "/v1/cluster").get("change")
-        problems = self._read_problems() if is_stalled or not change else []
-        return " ".join([*(change["waits_for"] if change else ()), _quote(problems)])
+        advice = self._read_problems() if is_stalled or not change else Advice()
+        return attrs.evolve(advice, waits_for=change["waits_for"] if change else ())
 
-    def _read_problems(self) -> list[Any]:
-        problems = []
+    def _read_problems(self) -> Advice:
+        problems: list[DetailedProblemJson] = []
+        silent_hosts = []
         for host in filter(self.cluster.world.hosts.__contains__, self.cluster.members()):
-            if host == host_of(host):
-                silence = {"code": "", "severity": "bad", "says": f"No answer from {host}."}
-                problems += self.cluster.get_json(host, "/v1/problems").get("problems", [silence])
-        return problems
+            if host != host_of(host):
+                continue
+            if report := self.cluster.get_json(host, "/v1/problems"):
+                problems += msgspec.convert(report["problems"], list[DetailedProblemJson])
+            else:
+                silent_hosts.append(host)
+        return Advice(problems, silent_hosts=silent_hosts)
 
-    def _list_faults(self) -> Iterator[BlockingFault]:
+    def _list_faults(self, advice: Advice) -> Iterator[Fix]:
         cluster = self.cluster
         for down_members in (cluster.powered_off, cluster.unmounted):
             for name in sorted(down_members - cluster.lost_members):
-                yield BlockingFault(rf"\b{host_of(name)}\b", partial(down_members.discard, name))
+                start = partial(down_members.discard, name)
+                yield Fix(f"start {name}", advice.names(host_of(name)), start)
         for drive in cluster.drives.values():
             if drive.unreadable:
-                yield BlockingFault(READ_ERROR, drive.end_read_errors)
+                yield Fix(f"repair {drive.name}", advice.names(READ_ERROR), drive.end_read_errors)
             if drive.bytes_max is not None:
+                is_kept_out = advice.has_problem("rebuild_return_waits", host_of(drive.name))
                 enlarge = partial(setattr, drive, "bytes_max", None)
-                yield BlockingFault(rf"{drive.name} does not fit", enlarge)
+                yield Fix(f"enlarge {drive.name}", is_kept_out, enlarge)
         for host, task in dict.fromkeys(self._list_paused_tasks()):
+            is_awaited = advice.names(RESUME) and advice.names(task)
+            is_named = is_awaited or advice.has_problem("task_paused", task)
             resume = partial(cluster.request, host, "POST", f"/v1/background/{task}/resume")
-            yield BlockingFault(rf"{task}[^.]*paused|paused[^.]*{task}", resume)
+            yield Fix(f"resume {task} on {host}", is_named, resume)
 
-    def _list_decisions(self) -> Iterator[BlockingFault]:
+    def _list_decisions(self, advice: Advice) -> Iterator[Fix]:
         """Yield what the operator does only on advice. Of two options, it keeps the data."""
         cluster = self.cluster
         host = cluster.pick_active_host()
-        yield BlockingFault(
-            "for snapshots|snapshot_hold",
+        yield Fix(
+            "release the hold",
+            advice.has_code("snapshot_hold") or any(map(advice.names, (HOLD_CLAUSE, HOLD_REASON))),
             lambda: cluster.request(host, "DELETE", "/v1/snapshot/hold").status == 200,
         )
-        undelete = PlannedFault(at=cluster.world.elapsed(), kind="undelete", targets=(host,))
-        yield BlockingFault(
-            "files? in the deleted bucket", partial(self.commands.run_step, undelete)
-        )
-        yield BlockingFault("an incomplete upload of", self._abort_uploads)
-        yield BlockingFault("store_collision", self.collisions.resolve)
-        yield BlockingFault("merge_conflict", self._settle_conflicts)
-        yield BlockingFault("orphans discard", self._discard_orphans)
-        yield BlockingFault(r"secret_differs|has another cluster\.secret", self._distribute_secret)
+        step = PlannedFault(at=cluster.world.elapsed(), kind="undelete", targets=(host,))
+        undelete = partial(self.commands.run_step, step)
+        yield Fix("undelete", advice.has_command("dynamo bucket undelete"), undelete)
+        yield Fix("abort uploads", bool(advice.list_subjects("upload")), self._abort_uploads)
+        yield Fix("end a collision", advice.has_code("store_collision"), self.collisions.resolve)
+        yield Fix("settle conflicts", advice.has_code("merge_conflict"), self._settle_conflicts)
+        yield Fix("discard orphans", advice.names("dynamo orphans discard"), self._discard_orphans)
+        has_other_secret = advice.has_code("secret_differs") or advice.names("cluster.secret")
+        yield Fix("distribute the secret", has_other_secret, self._distribute_secret)
         for host in cluster.running_hosts():
-            advice = re.escape(MISSED_ROTATION.format(host=host))
-            yield BlockingFault(advice, partial(self._restart_after_rotation, host))
+            has_missed = advice.names(MISSED_ROTATION.format(host=host))
+            yield Fix(f"restart {host}", has_missed, partial(self._restart_after_rotation, host))
         for name in cluster.members():
             node = cluster.world.hosts[name].node
             if node is None or node.view.readiness.stop_reason:
-                yield BlockingFault(rf"\b{host_of(name)}\b", partial(self._restart, name))
+                restart = partial(self._restart, name)
+                yield Fix(f"restart {name}", advice.names(host_of(name)), restart)
             elif KEEP_RECORDS in node.view.readiness.outdated_detail:
-                yield BlockingFault(KEEP_RECORDS, partial(self._keep_records, name))
+                keep = partial(self._keep_records, name)
+                yield Fix(f"keep the records of {name}", advice.names(KEEP_RECORDS), keep)
 
     def _restart(self, name: str) -> bool:
         """Restart a member that has yielded to a copy, which no longer exists."""
@@ -370,32 +371,13 @@ class SimulatedOperator:
             runner = self.cluster.world.node(name).background.runner
             yield from ((host_of(name), task) for task in runner.paused)
 
-    def _list_damaged_writes(self) -> list[Write]:
-        """Return the writes that have a record, but not all of their content."""
-        drives = self.checks.read_drives()
-        contents = {number: content for drive in drives for number, content in drive.writes.items()}
+    def _list_lost_files(self, advice: Advice) -> Iterator[Fix]:
+        for list_writes in (list_damaged_writes, list_recordless_writes):
+            for write in list_writes(self.ledger, self.checks):
+                is_named = advice.reports_loss(write.file) or advice.names(write.file.key)
+                yield Fix(f"delete {write}", is_named, partial(self._discard, write))
 
-        def is_damaged(number: int) -> bool:
-            sources = [d for d in drives if self.checks.inspector.list_own_chunks(number, d)]
-            return number in contents and not has_content(contents[number], sources)
-
-        return [write for write in self.ledger.writes() if is_damaged(write.number)]
-
-    def _list_recordless_writes(self) -> list[Write]:
-        drives = self.checks.read_drives()
-        return [
-            write
-            for write in self.ledger.writes()
-            if any(write.file.key.encode() in drive.corrupt_keys for drive in drives)
-            and not any(w.number in drive.writes for w in write.file.writes for drive in drives)
-            and write.state != "removed"
-        ]
-
-    def _list_lost_files(self) -> Iterator[BlockingFault]:
-        for write in (*self._list_damaged_writes(), *self._list_recordless_writes()):
-            yield BlockingFault(write.file.key, partial(self._discard, write))
-
-    def _list_lost_copies(self) -> Iterator[BlockingFault]:
+    def _list_lost_copies(self, advice: Advice) -> Iterator[Fix]:
         """Yield the files that a fault has destroyed, but whose content another file still has."""
         drives = self.checks.read_drives()
         for write in self.ledger.writes():
@@ -404,8 +386,8 @@ class SimulatedOperator:
                 and is_recoverable(write.number, drives)
                 and not self.checks.inspector.is_self_sufficient(write.number, drives)
             ):
-                pattern = rf"\[files_lost\][^[]*'{write.file.key}'"
-                yield BlockingFault(pattern, partial(self._discard_if_unreadable, write))
+                discard = partial(self._discard_if_unreadable, write)
+                yield Fix(f"delete {write}", advice.reports_loss(write.file), discard)
 
     def _discard_if_unreadable(self, write: Write) -> bool:
         """Delete a write unless a host serves it, in which case the report of its loss is wrong."""
@@ -415,7 +397,7 @@ class SimulatedOperator:
                 return False
         return self._discard(write)
 
-    def _list_lost_overwrites(self) -> Iterator[BlockingFault]:
+    def _list_lost_overwrites(self, advice: Advice) -> Iterator[Fix]:
         """Yield the files whose last record is corrupt, while restored disks have an older one."""
         drives = self.checks.read_drives()
         numbers = {number for drive in drives for number in drive.writes}
@@ -425,8 +407,8 @@ class SimulatedOperator:
             if is_lost and any(other.number in numbers for other in file.writes):
                 for drive in drives:
                     if file.key.encode() in drive.corrupt_keys:
-                        remedy = partial(self._scrub_and_discard, drive.member, write)
-                        yield BlockingFault(r"\[copies_damaged\]", remedy)
+                        discard = partial(self._scrub_and_discard, drive.member, write)
+                        yield Fix(f"delete {write}", advice.has_code("copies_damaged"), discard)
 
     def _scrub_and_discard(self, member: str, write: Write) -> bool:
         """Delete a file if `dynamo scrub` lists it, and every host fails to read it."""
@@ -442,27 +424,29 @@ class SimulatedOperator:
         is_unreadable = all(cluster.world.schedule.wait(read).status >= 500 for read in reads)
         return is_unreadable and self._discard(write)
 
-    def _list_corrupt_stores(self, problems: list[Any]) -> Iterator[BlockingFault]:
+    def _list_corrupt_stores(self, advice: Advice) -> Iterator[Fix]:
         """Yield the databases whose compaction is reported to need a scrub."""
-        for problem in problems:
-            if problem["code"] == "compaction_blocked" and any(
-                step["command"].startswith("dynamo scrub") for step in problem["do"]
-            ):
-                remedy = partial(self._scrub_and_compact, host_of(problem["about"]))
-                yield BlockingFault(re.escape(problem["says"]), remedy)
+        for problem in advice.problems:
+            if problem.code == "compaction_blocked":
+                scrub = partial(self._scrub_and_compact, host_of(problem.about))
+                yield Fix(f"scrub {problem.about}", has_command(problem, "dynamo scrub"), scrub)
 
     def _scrub_and_compact(self, host: str) -> None:
         for task in ("scrub", "compaction"):
             self.cluster.request(host, "POST", f"/v1/background/{task}/hurry")
 
-    def _list_blocking_files(self) -> Iterator[BlockingFault]:
-        yield from self._list_lost_files()
+    def _list_blocking_files(self, advice: Advice) -> Iterator[Fix]:
+        yield from self._list_lost_files(advice)
+        corrupt_keys = {key for drive in self.checks.read_drives() for key in drive.corrupt_keys}
+        has_read_errors = any(drive.unreadable for drive in self.cluster.drives.values())
         for write in self.ledger.writes():
-            pattern = f"{write.file}'[^.]* cannot be copied: its record on [^.]* is corrupt"
-            yield BlockingFault(pattern, partial(self._discard, write))
+            if write.file.key.encode() in corrupt_keys and not has_read_errors:
+                discard = partial(self._discard, write)
+                yield Fix(f"delete {write}", advice.names(repr(str(write.file))), discard)
         # Delete no more files until the previous deletes have freed their space.
         if self._list_full_members() and not self.describe_unfreed():
-            yield BlockingFault(r"\b(full|space|room|free)\b", self._free_space)
+            lacks_space = advice.has_code(*SPACE_PROBLEMS) or any(map(advice.names, SPACE_MESSAGES))
+            yield Fix("free space", lacks_space, self._free_space)
 
     def _discard(self, write: Write) -> bool:
         cluster = self.cluster
@@ -563,7 +547,3 @@ class SimulatedOperator:
             chunks.issubset(inspector.contents_by_write.get(other.number, ()))
             for other in self.ledger.writes("stored", "uncertain")
         )
-
-
-def _quote(problems: list[Any]) -> str:
-    return " ".join(dict.fromkeys(f"[{p['code']}] {p['says']}" for p in problems))

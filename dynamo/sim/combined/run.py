@@ -108,7 +108,7 @@ class CombinedRun:
         self._deleter = BulkDeleteClient(cluster, ledger, checks, plan)
         transfer_client = transfers.TransferClient(cluster, ledger, checks, self._mover, plan)
         self._clients = client, self._mover, self._deleter, transfer_client
-        self._commands = commands.CommandRunner(cluster, ledger)
+        self._commands = commands.CommandRunner(cluster, ledger, checks)
         self._faults = faults.FaultRunner(cluster)
         runners: dict[tuple[str, ...], faults.StepRunner | transfers.TransferClient] = {
             faults.KINDS: self._faults,

@@ -7,7 +7,6 @@ It does not know which version is current, so strict reads and listings are chec
 from __future__ import annotations
 
 from collections.abc import Coroutine
-from math import inf
 from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults
@@ -25,8 +24,6 @@ from dynamo.sim.world.plan import Plan, PlannedBucket, PlannedFault
 KINDS = ("begin_transfers",)
 
 BUCKETS_MAX = 2
-CONFUSING_FEATURES = frozenset(("identities", "late_volumes", "trial_machine"))
-"""With these, a machine that is no replica may respond in the name of one."""
 
 
 class TransferClient(FileClient):
@@ -106,14 +103,13 @@ class TransferClient(FileClient):
 
     async def _read_versions(self, bucket: PlannedBucket) -> None:
         """Add a version, and delete both in turn. Without versioning, delete the only one."""
-        layout = self._cluster.layout
         file = self._ledger.add_file(bucket)
         writes = [self._add_large_write(file)]
         context = await self._store_source(writes[0])
         await self._await_pause()
 
         async def check() -> None:
-            await self._check_reads(file, writes[-1] if writes else None, layout.order)
+            await self.check_reads(file, writes[-1] if writes else None)
 
         if context is None:
             return
@@ -190,7 +186,7 @@ class TransferClient(FileClient):
         if response.status == 200 and not (response.failed or list_served(write.file, response)):
             self._checks.record_check("I13", f"{write.file} has a content that nobody wrote.")
 
-    async def _check_reads(self, file: ClientFile, current: Write | None, order: object) -> None:
+    async def check_reads(self, file: ClientFile, current: Write | None) -> None:
         """Check that a read and a listing either fail, or show exactly the current write."""
         cluster = self._cluster
         host = self._pick_coordinator()
@@ -198,26 +194,18 @@ class TransferClient(FileClient):
         response = await self.read_current(host, file)
         path = f"/v1/buckets/{file.bucket.name}/objects?prefix={file.key}"
         listing = await cluster.call(host, "GET", path)
-        if not (is_member and cluster.layout.order == order and self._has_strict_reads(file)):
+        is_open = file.bucket.name not in self._ledger.closed_buckets
+        if not (is_member and is_open and file.bucket.is_strict):
             return
+        excuse = self._checks.find_replica_excuse(file)
         write = current or file.writes[0]
         judge = self._checks.judge
         if response.status in (200, 404) and not response.failed:
             served = list_served(file, response)
             is_stale = served != ([current] if current else [])
             symptom = f"reads as {', '.join(map(str, served)) or 'missing'} through {host}"
-            judge("I1" if current else "I3", is_stale, None, write, symptom)
+            judge("I1" if current else "I3", is_stale, excuse, write, symptom)
         if listing.status == 200 and not listing.failed:
             is_listed = f'"key":"{file.key}"'.encode() in listing.body.replace(b" ", b"")
             symptom = f"is {'' if is_listed else 'not '}listed by {host}"
-            judge("I12", is_listed != bool(current), None, write, symptom)
-
-    def _has_strict_reads(self, file: ClientFile) -> bool:
-        """Return True if nothing but delays can have come between a file's quorums."""
-        return (
-            file.bucket.is_strict
-            and file.bucket.name not in self._ledger.closed_buckets
-            and self._checks.last_damage_at == -inf
-            and not self._checks.has_wrong_clocks
-            and CONFUSING_FEATURES.isdisjoint(self._features)
-        )
+            judge("I12", is_listed != bool(current), excuse, write, symptom)

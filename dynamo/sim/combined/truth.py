@@ -180,6 +180,11 @@ class DriveInspector:
                 chunks -= drive.chunks_of(content)
         return chunks
 
+    def list_chunks(self, number: int, drive: DriveContents) -> set[bytes]:
+        """Return a write's data chunks, and the parity chunks that a drive should have of it."""
+        content = self.contents_by_write.get(number, ())
+        return set(content).union(*(f.own_chunks for f in drive.fragments.get(content, ())))
+
     def list_known_files(self, drive: DriveContents) -> set[str]:
         """Return the keys of the files of which a drive has a record, or evidence of a delete."""
         keys = set(map(_file_key_of, (*drive.records, *drive.journal)))

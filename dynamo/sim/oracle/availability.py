@@ -64,7 +64,10 @@ class AvailabilityChecker:
         elapsed_s = outcome.ended_at - outcome.started_at
         if outcome.transport_error != "timeout" and outcome.status not in (500, 503):
             self.live_checks.record_pass("I15")
-        elif not self._timed_out_early(outcome.coordinator, elapsed_s):
+        elif not (
+            self._timed_out_early(outcome.coordinator, elapsed_s)
+            or self.live_checks.registry.losses.excuse("disk lost", self.may_meet_loss(outcome))
+        ):
             self.live_checks.record_violation(
                 "I15",
                 f"{outcome.kind} of {outcome.target[:60]} through {outcome.coordinator}, "
@@ -78,11 +81,24 @@ class AvailabilityChecker:
         return timeout_s < DETECTION_S and elapsed_s > 0.9 * timeout_s
 
     def _had_only_crashes(self, since: float) -> bool:
-        """Return True if crashes were the only faults after `since`, and no disk has lost data."""
+        """Return True if crashes were the only faults after `since`."""
         crashes_since = self.world.only_crashes_since
-        if crashes_since is None or self.live_checks.data_lost_at:
-            return False
-        return max(crashes_since, self._ring_changed_at) <= since
+        return crashes_since is not None and max(crashes_since, self._ring_changed_at) <= since
+
+    def may_meet_loss(self, outcome: RequestResult) -> bool:
+        """Return True if a disk has lost data since the file's first write, or still recovers."""
+        bucket, _, key = outcome.target.partition("/")
+        writes = [
+            write
+            for file, file_writes in self.live_checks.history.writes_by_file.items()
+            for write in file_writes
+            if file[0] == bucket and key in ("", file[1])
+        ]
+        return any(
+            any(write.started_at <= lost_at for write in writes)
+            or (name in self.world.running() and self.world.node(name).node_state.is_refilling)
+            for name, lost_at in self.live_checks.data_lost_at.items()
+        )
 
     def _was_ready(self, name: str, since: float) -> bool:
         host = self.world.hosts[name]

@@ -79,7 +79,7 @@ class BucketChangeChecker(FinalCheckerBase):
         for read in self.idle_checks.run_reads(jobs):
             changed_at = last_changes[read.bucket].ended_at
             for write in causality.required_writes(self.history.writes_by_file[read.file]):
-                if write.started_at < changed_at or write.id in self.registry.losses.lost_writes:
+                if write.started_at < changed_at or self.registry.losses.excuse_write(write.id):
                     continue
                 if write.id in read.visible_writes:
                     self.record_pass("I4")

@@ -76,7 +76,10 @@ class ErasureCodingChecker(FinalCheckerBase):
         if problem := next(self.describe_problems(), ""):
             self.record_violation("I25", f"At rest, {problem}")
         else:
-            self.record_pass("I25", sum(map(len, self.registry.fragment_checks.places.values())))
+            places = self.registry.fragment_checks.places
+            self.record_pass("I25", sum(map(len, places.values())))
+            for content in filter(places.get, places):
+                self.registry.losses.excuse("disk lost", self.is_orphan(content))
 
     def is_orphan(self, content: RowContent) -> bool:
         """Return True if it is reported, and a lost disk or member may have had the evidence."""

@@ -187,15 +187,14 @@ class FragmentChecker:
     def _check_redundancy(self, content: RowContent, event: str) -> None:
         registry = self.registry
         row = content[0]
-        is_exempt = content in self.revived_bodies or not self._is_needed(content)
-        if is_exempt or registry.is_bucket_deleted(row):
+        if not self._is_needed(content) or registry.is_bucket_deleted(row):
             return
         location = registry.locate(row)
         assert location is not None
         parity = self.min_parity[location.bucket.bucket_id]
         if self.can_survive(content, parity, count_lost=True):
             registry.record_pass("I25")
-        else:
+        elif not registry.losses.excuse("put back", content in self.revived_bodies):
             registry.record_violation(
                 "I25",
                 f"{event} of {registry.describe_row(row)}, which does not survive the loss of "

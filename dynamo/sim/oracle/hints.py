@@ -147,7 +147,10 @@ class HintChecker:
         registry = self.registry
         owners = self.registry.owners(row)
         target_context = self._stored_context(target, row)
-        if registry.losses.was_lost(row, context) or covers(target_context, context):
+        losses = registry.losses
+        if covers(target_context, context) or losses.excuse(
+            "disk lost", losses.was_lost(row, context)
+        ):
             return ""
         if target in owners:
             return f"{target} only knows {target_context}"

@@ -155,10 +155,7 @@ class ListingChecker(FinalCheckerBase):
 
     def check_bucket_totals(self, file_counts: Counter[str]) -> None:
         """Check bucket object counts reported as accurate against the readable `file_counts`."""
-        nodes = self.world.running()
-        if any(self.idle_checks.has_skewed_counts(node) for node in nodes):
-            return
-        for node in nodes:
+        for node in self.world.running():
             problems = self._describe_wrong_totals(node, file_counts)
             if problems:
                 # Counts are cached for up to `CACHE_S`.
@@ -179,12 +176,19 @@ class ListingChecker(FinalCheckerBase):
                 continue  # The oracle has not read the files of other buckets.
             if bucket["objects"] == readable_count:
                 self.record_pass("I12")
-            elif bucket["exact"]:
+            elif bucket["exact"] and not self._excuse_totals(bucket["name"]):
                 reported_count = f"{bucket['objects']} files in {bucket['name']}"
                 problems.append(
                     f"{node} reports {reported_count}, but {readable_count} can be read"
                 )
         return problems
+
+    def _excuse_totals(self, bucket: str) -> bool:
+        """Return True if a row of this bucket was corrupt, and a node has not recounted since."""
+        is_skewed = any(map(self.idle_checks.has_skewed_counts, self.world.running()))
+        files = (file for file in self.history.writes_by_file if file[0] == bucket)
+        is_excused = is_skewed and any(map(self.registry.was_damaged, files))
+        return self.registry.losses.excuse("totals after damage", is_excused)
 
     def _record_violation(self, message: str) -> None:
         self.record_violation("I12", message)

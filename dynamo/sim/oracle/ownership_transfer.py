@@ -154,7 +154,7 @@ class OwnershipTransferChecker:
         registry = self.rings.live_checks.registry
         for file, writes in self.rings.live_checks.history.writes_by_file.items():
             for write in causality.required_writes(writes) if keeps_siblings(file[0]) else ():
-                if not write.is_superseded and write.id not in registry.losses.lost_writes:
+                if not write.is_superseded and not registry.losses.excuse_write(write.id):
                     yield from ((write, dot) for dot in sorted(registry.dots.get(write.id, ())))
 
     def _check_hints_forwarded(self, pending_layout: Layout, down_nodes: set[str]) -> None:
@@ -169,7 +169,9 @@ class OwnershipTransferChecker:
                 owner_context = registry.mirrors[owner].merged_record(hint.row).context
                 if covers(owner_context, hint.context):
                     self.rings.live_checks.tally.record_pass("I16")
-                elif not registry.losses.was_lost(hint.row, hint.context):
+                elif not registry.losses.excuse(
+                    "disk lost", registry.losses.was_lost(hint.row, hint.context)
+                ):
                     self._record_violation(
                         f"reads switch after layout {pending_layout.version}, but {owner} has "
                         f"not received {registry.describe_row(hint.row)} with context "
@@ -198,8 +200,7 @@ class OwnershipTransferChecker:
         registry = self.rings.live_checks.registry
         write = missed_write.write
         row = missed_write.dot[0]
-        has_lost_data = rings.live_checks.data_lost_at.get(member, -1.0) > 0
-        if member in rings.world.absent or has_lost_data or write.id in registry.losses.lost_writes:
+        if member in rings.world.absent:
             return
         writes = rings.live_checks.history.writes_by_file[write.file]
         if write.is_superseded or write not in causality.required_writes(writes):
@@ -208,6 +209,11 @@ class OwnershipTransferChecker:
             return
         if knows_dot(registry.mirrors[member].records.get(row), *missed_write.dot[1:]):
             rings.live_checks.tally.record_pass("I16")
+            return
+        has_lost_data = member in rings.live_checks.data_lost_at
+        if registry.losses.excuse_write(write.id) or registry.losses.excuse(
+            "disk lost", has_lost_data
+        ):
             return
         self._record_violation(
             f"{member} was down while the ring changed to layout {missed_write.version}. It "

@@ -92,7 +92,7 @@ class PendingHintChecker(FinalCheckerBase):
         if (
             pair is not None
             and self._quorums_overlap(pair[0], r)
-            and not self.idle_checks.was_lost(pair[1])
+            and not self.registry.losses.excuse("disk lost", self.idle_checks.was_lost(pair[1]))
         ):
             newer, older = pair
             self.record_violation(
@@ -227,9 +227,9 @@ class PendingHintChecker(FinalCheckerBase):
     ) -> Write | None:
         """Return a write that satisfies `is_required` but is not in the response, or None."""
         writes = self._file_writes(observation.file)
-        lost_ids = self.registry.losses.lost_writes
+        excuse = self.registry.losses.excuse_write
         required_writes = [
-            v for v in causality.required_writes(writes) if v.id not in lost_ids and is_required(v)
+            v for v in causality.required_writes(writes) if is_required(v) and not excuse(v.id)
         ]
         if required_writes:
             self.record_pass("I1")

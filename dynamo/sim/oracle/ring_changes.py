@@ -268,8 +268,11 @@ class RingChangeChecker:
                         f"owners {', '.join(owners)} in {self.latest.stage} layout "
                         f"{self.latest.version}, {', '.join(holding_owners) or 'nobody'} has it"
                     )
-                elif owners:
+                elif owners and not self._excuse_loss(len(holding_owners) < w):
                     self.live_checks.tally.record_pass("I16")
+
+    def _excuse_loss(self, is_excused: bool) -> bool:
+        return self._registry.losses.excuse("disk lost", is_excused)
 
     def _check_quorum_overlap(self, layout: Layout) -> None:
         """Check that every read quorum of the new ring overlaps every strict-quorum write."""
@@ -306,7 +309,9 @@ class RingChangeChecker:
                             f"{', '.join(missing_owners)} lacks {write.label}, which "
                             f"{', '.join(owners)} have"
                         )
-                    else:
+                    elif not self._excuse_loss(
+                        any(o not in self._down_members for o in missing_owners)
+                    ):
                         self.live_checks.tally.record_pass("I16")
 
     def _check_write_overlap(self, write: Write, ring: Ring, r: int) -> None:
@@ -317,10 +322,13 @@ class RingChangeChecker:
             owners = self._owners_in(ring, row)
             holders = live_checks.find_holders(write) or ()
             holding_owners = [owner for owner in owners if owner in holders]
-            if not owners or write.id in registry.losses.lost_writes:
+            if not owners:
                 continue
             if len(holding_owners) + r > len(owners):
                 live_checks.tally.record_pass("I16")
+                continue
+            loss_times = (*live_checks.data_lost_at.values(), *live_checks.removed_at.values())
+            if self._excuse_loss(any(lost_at >= write.started_at for lost_at in loss_times)):
                 continue
             self._record_violation(
                 f"reads switch with layout {self.latest.version}, but too few owners have "
@@ -331,15 +339,7 @@ class RingChangeChecker:
     def _must_be_readable(self, write: Write, r: int, w: int, n: int) -> bool:
         """Return True if strict reads in the new ring must find this write."""
         write_quorum = w if write.w is None else write.w
-        loss_times = [
-            *self.live_checks.data_lost_at.values(),
-            *self.live_checks.removed_at.values(),
-        ]
-        return (
-            write.quorum in (None, "strict")
-            and r + write_quorum > n
-            and not any(lost_at >= write.started_at for lost_at in loss_times)
-        )
+        return write.quorum in (None, "strict") and r + write_quorum > n
 
     # Nodes that leave.
 
@@ -372,7 +372,9 @@ class RingChangeChecker:
                 if write is None or write.outcome != "acked" or registry.find_holders(dot):
                     continue
                 writes = self.live_checks.history.writes_by_file.get(write.file, [])
-                if write not in causality.required_writes(writes) or registry.losses.is_lost(dot):
+                if write not in causality.required_writes(writes) or self._excuse_loss(
+                    registry.losses.is_lost(dot)
+                ):
                     continue
                 self._record_violation(
                     f"{member} has left, but {write.id} of {registry.describe_row(row)}, "

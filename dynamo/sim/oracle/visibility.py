@@ -6,6 +6,7 @@ that holds. `DataLossTracker` records unavoidable data loss, which the oracle ex
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 
 import attrs
@@ -76,6 +77,19 @@ class DataLossTracker:
     _revived_dots: dict[tuple[str, bytes], set[tuple[str, int]]] = attrs.field(factory=dict)
     """Dots restored by a disk rollback, by node and row."""
 
+    exemptions: Counter[str] = attrs.field(factory=Counter)
+    """Number of exempted anomalies, by reason."""
+
+    def excuse(self, reason: str, is_excused: bool) -> bool:
+        """Count an anomaly if it is excused, and return `is_excused`."""
+        if is_excused:
+            self.exemptions[reason] += 1
+        return is_excused
+
+    def excuse_write(self, write_id: str) -> bool:
+        """Count an anomaly and return True if the only replica of its write was lost."""
+        return self.excuse("disk lost", write_id in self.lost_writes)
+
     def was_lost(self, row: bytes, context: Context) -> bool:
         """Return True if the only replica of part of this causal context was lost."""
         return any(
@@ -122,7 +136,7 @@ class DataLossTracker:
         write = self.history.by_etag.get(version.etag)
         if write is not None:
             self.restored_writes.add(write.id)
-        return True
+        return self.excuse("put back", True)
 
     def end_rollback(self) -> None:
         """Revoke the exemptions, because the rolled-back node has reviewed its records."""
