@@ -155,7 +155,7 @@ class WaitState(NamedTuple):
     """What keeps the cluster from being called healthy, but is no reason to wait."""
 
     split: str = ""
-    """Why a member and one of its seeds serve different stores, or "". A rollout may go on."""
+    """Why two stores that have met both serve, or "". A rollout may go on."""
 
 
 def check_cluster(

@@ -15,6 +15,7 @@ Json = Mapping[str, Any]
 
 HEALTH_UNKNOWN = "health_unknown"
 SEED_VETOED = "seed_vetoed"
+"""The code for two stores that collide, and both serve."""
 
 MIGRATION_UNFINISHED = "migration_unfinished"
 

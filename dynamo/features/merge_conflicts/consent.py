@@ -18,8 +18,6 @@ from dynamo.text.phrases import format_names
 
 EFFECTS_MAX = 1000
 
-_NO_SHARED_NAME = "They share no name. `dynamo status` shows what still keeps them apart."
-
 
 class NoCollision(CallersFault):
     """No running store collides with this one."""
@@ -117,7 +115,7 @@ class MergeConsentService:
             remote.hello.cluster,
             sorted(local.store.names),
             sorted(remote.store.names),
-            (meeting and meeting.collisions) or describe_collisions(collisions) or _NO_SHARED_NAME,
+            (meeting and meeting.collisions) or describe_collisions(collisions),
             obstacle=_find_obstacle(encounter),
             choices=[_name_store(local, remote), _name_store(remote, local)],
         )

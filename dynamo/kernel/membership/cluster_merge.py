@@ -3,9 +3,9 @@
 Model
 -----
 
-Empty nodes may found a cluster while the nodes with the data are down, or an operator may add a
-machine that has run alone. Two clusters then meet. Each has its own *lineage*, a random id from its
-bootstrap, and its own *bucket table*, with the states of its buckets, access keys and grants.
+A node without seeds founds a cluster on a new disk, or an operator may add a machine that has run
+alone. Two clusters then meet. Each has its own *lineage*, a random id from its bootstrap, and
+its own *bucket table*, with the states of its buckets, access keys and grants.
 
 Within one cluster, tables converge by `Bucket.merge`, in which the later creation of a name wins.
 Between clusters, that would let a bucket that empty nodes created a minute ago replace the settings
@@ -13,7 +13,6 @@ of the real one. So the tables are *reconciled* first, and these modules share t
 
     meetings               reads the other store, and admits its members after the merge
     model.store_meeting    decides whether they merge, and which side is *established*
-    model.merge_veto       finds the harm to the other side's files that forbids a merge
     model.table_merge      plans the states that combine the established and the *interim* table
     model.merge_conflicts  chooses the settings of a bucket that both have
     this module            stores the plan, and checks each member of the other lineage
@@ -36,20 +35,18 @@ established, and the nodes of the other side join it with their data.
 Example
 -------
 
-n1 has run alone, and its bucket `docs` is versioned. The operator stops it, and gives n1, n2 and n3
-each other as seeds.
+n1, n2 and n3 have a versioned bucket `docs`. n1 has no seeds, and gets a new disk.
 
-1. n2 and n3 start first, hear nothing from n1, and found a cluster. `bootstrap` creates a plain
-   `docs` there, and a client uploads a file.
-2. n1 starts a minute later, and meets n2. The verdict is that the new cluster has only stood in for
-   n1, so the table of n1 is the established one.
+1. n1 founds a cluster. `bootstrap` creates a plain `docs` there, and a client uploads a file.
+2. n2 finds n1 seconds later. The verdict is that an emptied member has returned to a running
+   majority, so the table of n2 is the established one.
 3. `store_merge` commits the record, and a state of `docs` that is versioned and outranks both
-   earlier ones. n1 now admits n2 and n3 as members.
-4. n3 may still have the plain `docs`. n1 rejects its requests until their handshake has called
+   earlier ones. n2 now admits n1 as a member.
+4. n1 may still have the plain `docs`. n3 rejects its requests until their handshake has called
    `reconcile_with`, which finds the record and keeps the versioned state.
 5. The three nodes agree on one ring. `docs` is versioned, and has the files of both clusters.
 
-tests/sim/test_stand_ins.py runs this story as "growth", in each order of starts.
+tests/sim/test_stand_ins.py runs this story as "first node with a new disk".
 """
 
 from __future__ import annotations

@@ -157,9 +157,4 @@ def update_seed_history(identity: NodeIdentity, **changes: object) -> None:
 def _read_seed_history(identity: NodeIdentity) -> SeedHistory:
     seeds = tuple(sorted(map(str, identity.config.cluster.seeds)))
     stored_history = identity.standing.seeds
-    if stored_history.seeds == seeds:
-        return stored_history
-    # Any seed that can lead to another store was then a seed at the founding too.
-    members = (*identity.node_state.addresses, str(identity.config.advertise.cluster))
-    has_added_only_members = set(seeds) <= {*stored_history.seeds, *members}
-    return SeedHistory(seeds, stored_history.founded_at_ms if has_added_only_members else 0)
+    return stored_history if stored_history.seeds == seeds else SeedHistory(seeds)

@@ -14,8 +14,8 @@ on either side. Meanwhile a load balancer must not mix the two stores, so the no
 to join the other one does not serve (`dynamo.kernel.model.store_precedence`). The refusal ends
 when that address answers without the other store.
 
-After a veto, the store that would have been established keeps serving, because it may be an old one
-that grows. A store that shares no protocol version with this node is refused unread.
+If neither node was started to join the other, both stores serve, and the meeting is *split*. A
+store that shares no protocol version with this node is refused unread.
 
 Example
 -------
@@ -44,7 +44,6 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from dynamo import __version__
-from dynamo.bounds import BoundedMap
 from dynamo.errors import DynamoError, NotReady, PeerUnreachable
 from dynamo.kernel.gossip.swim.effects import ClusterMet
 from dynamo.kernel.gossip.swim.member import MemberRecord, with_refused_flag
@@ -58,9 +57,8 @@ from dynamo.kernel.membership.encounter import TIMEOUT_S, Encounter, Party, read
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.membership.readiness import ReadinessTracker
-from dynamo.kernel.model.merge_veto import NodeAccess
 from dynamo.kernel.model.store_contents import States
-from dynamo.kernel.model.store_meeting import Refusal, Store, Veto, judge_meeting
+from dynamo.kernel.model.store_meeting import Refusal, Store, judge_meeting
 from dynamo.kernel.model.store_precedence import SeedHistory, Stance, is_joining, must_wait
 from dynamo.kernel.model.table_merge import Merge
 from dynamo.kernel.replica.fan_out import gather_replies
@@ -113,9 +111,6 @@ class SecretComparison(Protocol):
     def have_different_secrets(self, first: States, second: States) -> bool:
         """Return True if the stores' configurations have given one key different secrets."""
 
-    def list_different_keys(self, first: States, second: States) -> frozenset[str]:
-        """Return the entries of the keys that both have, with different secrets or limits."""
-
 
 @attrs.define(eq=False, repr=False)
 class Meeting:
@@ -139,6 +134,9 @@ class Meeting:
     """Why the stores stay apart. Empty until a refusal is confirmed."""
 
     must_wait: bool = False
+    is_split: bool = False
+    """True if the stores stay apart, and neither node waits."""
+
     stores: list[str] = attrs.field(factory=list)
     repeater: Repeater = attrs.field(init=False)
 
@@ -150,10 +148,8 @@ class StoreMeetings:
     """Why a collision keeps this node from serving, or ""."""
 
     secrets: SecretComparison | None = None
-    access = NodeAccess()
 
     _has_new_seeds = False
-    _was_founded_earlier = True
     _is_primary_refused = False
     _stopped = False
 
@@ -162,8 +158,6 @@ class StoreMeetings:
         self._identity = view.identity
         self._started_at = view.identity.clock.seconds()
         self.by_address: dict[str, Meeting] = {}
-        self.vetoes: BoundedMap[int, Veto] = BoundedMap(MEETINGS_MAX)
-        """The last veto by the other store's lineage. It outlasts the grounds for the merge."""
 
     @property
     def _seeds(self) -> SeedHistory:
@@ -184,7 +178,6 @@ class StoreMeetings:
     def start(self) -> None:
         """Resume the refusal of an earlier process. Gossip must have started."""
         self._has_new_seeds = not self._seeds.is_proven
-        self._was_founded_earlier = bool(self._seeds.founded_at_ms)
         self._view.watch_ring(self._reexamine_refusals)
         if address := self._seeds.refused_at:
             meeting = self._add_meeting(address)
@@ -236,11 +229,11 @@ class StoreMeetings:
         # Without gossip, this node cannot learn that the caller is its silent seed.
         if self._view.is_stopping:
             raise NotReady("This node is stopping.")
-        return self._describe_stance(request)
+        return StanceReply(self._describe_stance(request.lineage))
 
-    def _describe_stance(self, request: StanceRead) -> StanceReply:
-        has_seed = any(m.is_seed and m.lineage == request.lineage for m in self.by_address.values())
-        stance = Stance(
+    def _describe_stance(self, lineage: int) -> Stance:
+        has_seed = any(m.is_seed and m.lineage == lineage for m in self.by_address.values())
+        return Stance(
             has_seed=has_seed,
             has_new_seeds=self._has_new_seeds and not self._seeds.founded_at_ms,
             is_refused=bool(self._seeds.refused_at),
@@ -248,16 +241,6 @@ class StoreMeetings:
             process_age_s=self._identity.clock.seconds() - self._started_at,
             store_uptime_s=self._measure_store_uptime_s(),
         )
-        founded_s = self._measure_founded_s(stance.process_age_s) if has_seed else None
-        return StanceReply(stance, founded_s, access=self.access)
-
-    def _measure_founded_s(self, process_age_s: float) -> float | None:
-        if not self._seeds.founded_at_ms:
-            return None
-        age_s = self._identity.wall_clock() - self._seeds.founded_at_ms / 1000
-        if self._was_founded_earlier or 0 <= age_s <= process_age_s:
-            return age_s
-        return process_age_s  # The wall clock was set since this process founded the store.
 
     async def read_stores(self, peer: Peer, hello: NodeInfo) -> Encounter:
         """Read this store, and that of a peer. Raises `DynamoError`."""
@@ -325,7 +308,7 @@ class StoreMeetings:
             return RECHECK_S
         encounter = await self.read_stores(peer, hello)
         remote = await self._read_stance(meeting, peer)
-        local = self._describe_stance(StanceRead(meeting.lineage))
+        local = self._describe_stance(meeting.lineage)
         verdict = judge_meeting(
             self._add_evidence(encounter.local.store, encounter.remote.store, local, remote),
             self._add_evidence(encounter.remote.store, encounter.local.store, remote, local),
@@ -337,34 +320,27 @@ class StoreMeetings:
         if not isinstance(verdict, Refusal):
             await self.merge(encounter, verdict)
             return None
-        if verdict.veto:
-            self.vetoes[meeting.lineage] = verdict.veto
         if not meeting.was_refused:
             meeting.was_refused = True
             return CONFIRMATION_S
-        self._refuse(meeting, verdict.describe(), local.stance, remote.stance)
+        self._refuse(meeting, verdict.describe(), local, remote)
         state_count = sum(len(p.store.table.states) for p in encounter)
         return max(RECHECK_S, state_count / STATES_PER_S)
 
-    def _add_evidence(
-        self, store: Store, other: Store, reply: StanceReply, other_reply: StanceReply
-    ) -> Store:
+    def _add_evidence(self, store: Store, other: Store, stance: Stance, opposite: Stance) -> Store:
         tables = (store.table.states, other.table.states)
         secrets = self.secrets
         return attrs.evolve(
             store,
-            founded_s=reply.founded_s,
+            uptime_s=stance.store_uptime_s,
             has_other_secret=secrets is not None and secrets.have_different_secrets(*tables),
-            has_seed=reply.stance.has_seed,
-            is_joining=is_joining(reply.stance, other_reply.stance),
-            access=reply.access or NodeAccess(),
-            different_keys=secrets.list_different_keys(*tables) if secrets else frozenset(),
+            has_seed=stance.has_seed,
+            is_joining=is_joining(stance, opposite),
         )
 
-    async def _read_stance(self, meeting: Meeting, peer: Peer) -> StanceReply:
+    async def _read_stance(self, meeting: Meeting, peer: Peer) -> Stance:
         reply = await peer.call(StanceRead(self._view.layout.lineage, applies_veto=True))
-        has_seed = reply.stance.has_seed or meeting.is_sought
-        return replace(reply, stance=replace(reply.stance, has_seed=has_seed))
+        return replace(reply.stance, has_seed=reply.stance.has_seed or meeting.is_sought)
 
     def _describe_incompatibility(self, hello: NodeInfo) -> str:
         reason = self._identity.protocol.incompatibility_reason(hello, __version__)
@@ -375,7 +351,7 @@ class StoreMeetings:
         is_asking = meeting.is_sought
         remote = Stance(has_seed=is_asking, has_new_seeds=is_asking, store_uptime_s=hello.uptime)
         if not self._stopped and self.by_address.get(meeting.address) is meeting:
-            local = self._describe_stance(StanceRead(meeting.lineage)).stance
+            local = self._describe_stance(meeting.lineage)
             self._refuse(meeting, reason, local, remote)
 
     def _refuse(self, meeting: Meeting, collisions: str, local: Stance, remote: Stance) -> None:
@@ -389,9 +365,8 @@ class StoreMeetings:
             )
         self._view.gossip.refuse_node(meeting.address)
         meeting.collisions = collisions
-        veto = self.vetoes.get(meeting.lineage)
-        is_established = veto is not None and veto.yielding_lineage == meeting.lineage
-        meeting.must_wait = must_wait(local, remote) and not is_established
+        meeting.must_wait = must_wait(local, remote)
+        meeting.is_split = not (meeting.must_wait or must_wait(remote, local))
         if meeting.must_wait and not (must_wait(remote, local) or self._seeds.refused_at):
             update_seed_history(self._identity, refused_at=meeting.address)
         elif local.has_seed and not meeting.must_wait:

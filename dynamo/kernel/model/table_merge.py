@@ -90,10 +90,6 @@ class ClusterTable(NamedTuple):
         return any(_find_records(self, lineage))
 
     @property
-    def has_merged(self) -> bool:
-        return any(name.startswith(MERGE_PREFIX) for name in self.states)
-
-    @property
     def has_merged_files(self) -> bool:
         """True after a merge in which either store may have had files."""
         return any(
@@ -124,8 +120,6 @@ class Merge(NamedTuple):
     established: ClusterTable
     interim: ClusterTable
     terms: Terms = Terms.UNION
-    is_doubtful: bool = False
-    """True if the interim cluster may be a trial, whatever the terms."""
 
 
 def have_merged(first: ClusterTable, second: ClusterTable) -> bool:
@@ -245,7 +239,7 @@ class TableMergePlan(NamedTuple):
 
 def plan_table_merge(merge: Merge, now_ms: int, default_n: int) -> TableMergePlan:
     """Return the updates after which the tables can merge state by state."""
-    established, interim, terms, _ = merge
+    established, interim, terms = merge
     names = sorted(established.states.keys() & interim.states.keys())
     pairs = [(established.states[name], interim.states[name]) for name in names]
     states = (*established.states.values(), *interim.states.values())
@@ -274,15 +268,6 @@ def plan_table_merge(merge: Merge, now_ms: int, default_n: int) -> TableMergePla
         *_revoke_wide_credentials(merge, stamp + 1),
     ]
     return TableMergePlan(rules, reconciled, entries)
-
-
-def preview_table(merge: Merge) -> dict[str, Bucket]:
-    """Return the table after a merge, apart from its grace periods and replica counts."""
-    plan = plan_table_merge(merge, now_ms=0, default_n=1)
-    table = dict(merge.established.states)
-    for state in (*plan.entries, *plan.reconciled, *merge.interim.states.values()):
-        table[state.name] = state.merge(table.get(state.name, state))
-    return table
 
 
 def keep_missed_changes(
@@ -356,7 +341,7 @@ def _make_entry(name: str, stamp: int, content: bytes = b"") -> Bucket:
 
 def _make_records(merge: Merge, stamp: int) -> Iterator[Bucket]:
     """List the interim states, those of shared names first. Only these get further pages."""
-    established, interim, terms, _ = merge
+    established, interim, terms = merge
     names = sorted(interim.states, key=lambda name: (name not in established.states, name))
     shared_count = len(interim.states.keys() & established.states.keys())
     record_name = f"{MERGE_PREFIX}{established.lineage}/{interim.lineage}"
@@ -390,7 +375,7 @@ def _decode_records(records: Sequence[Bucket]) -> tuple[int, Terms, frozenset[by
 
 def _distrusts_interim(merge: Merge) -> bool:
     """Return True if no credential that only the interim cluster has may reach all buckets."""
-    return (merge.is_doubtful or merge.terms in (Terms.BLANK, Terms.CONSENT)) and any(
+    return merge.terms in (Terms.BLANK, Terms.CONSENT) and any(
         name == ADMIN or name.startswith(ACCESS_KEY_PREFIX) for name in merge.established.states
     )
 
@@ -427,7 +412,7 @@ def _adjust_permissions(
 
     Those of an interim bucket that gets a new id follow it.
     """
-    established, interim, terms, _ = merge
+    established, interim, terms = merge
     distrusts_interim = _distrusts_interim(merge)
     established_ids: set[bytes] = set()
     new_ids = {}

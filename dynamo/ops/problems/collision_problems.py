@@ -35,18 +35,13 @@ def list_collision_problems(view: Membership) -> Iterator[Problem]:
             yield _describe_meeting(host_of(view.name), meeting)
 
 
-def list_vetoed_seed_problems(view: Membership) -> Iterator[Problem]:
-    """Yield a problem if a veto separates this node from a seed. Both stores may serve then."""
-    seeds = [
-        meeting.address
-        for meeting in view.meetings.by_address.values()
-        if meeting.is_seed and meeting.collisions and meeting.lineage in view.meetings.vetoes
-    ]
-    if seeds:
+def list_split_problems(view: Membership) -> Iterator[Problem]:
+    """Yield a problem if a store that collides with this one serves beside it."""
+    if addresses := [met.address for met in view.meetings.by_address.values() if met.is_split]:
         host = host_of(view.name)
         summary = (
-            f"A veto keeps {host} apart from the store at {format_names(seeds)} in its "
-            "cluster.seeds."
+            f"{host} serves beside another store at {format_names(addresses)}, and does not merge "
+            "with it unasked."
         )
         impact = (
             "Each store answers 404 for the files of the other. `dynamo wait` does not succeed."

@@ -10,7 +10,7 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.ops.problems.collision_problems import (
     list_collision_problems,
-    list_vetoed_seed_problems,
+    list_split_problems,
 )
 from dynamo.ops.problems.rules.cluster_rules import data_directory_problem
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
@@ -35,7 +35,7 @@ class IdentityProblemSource:
         if view.readiness.history.is_merge_unverified:
             yield _merge_problem(host_of(view.name))
         yield from (problem for problem in list_collision_problems(view) if not problem.stops)
-        yield from list_vetoed_seed_problems(view)
+        yield from list_split_problems(view)
         now = view.identity.clock.seconds()
         for address, (name, contacted_at) in sorted(view.gossip_host.foreign_nodes.items()):
             if now - contacted_at < CONTACT_S:
