@@ -44,7 +44,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from dynamo import __version__
-from dynamo.errors import DynamoError, NotReady, PeerUnreachable
+from dynamo.errors import DynamoError, NotReady, PeerFault
 from dynamo.kernel.gossip.swim.effects import ClusterMet
 from dynamo.kernel.gossip.swim.member import MemberRecord, with_refused_flag
 from dynamo.kernel.gossip.udp import GossipProtocol
@@ -129,6 +129,9 @@ class Meeting:
     """True if this node is a seed of that one."""
 
     attempts: int = 0
+    is_silent: bool = False
+    """True if the last attempt has not reached that node."""
+
     was_refused: bool = False
     collisions: str = ""
     """Why the stores stay apart. Empty until a refusal is confirmed."""
@@ -278,6 +281,7 @@ class StoreMeetings:
         peer = self._view.dial_anonymously(meeting.address)
         try:
             hello = await peer.hello(TIMEOUT_S)
+            meeting.is_silent = False
             is_resolved = self._is_resolved(meeting, hello)
             has_restarted = meeting.boot not in ("", hello.boot)  # It may have other seeds now.
             if is_resolved or (has_restarted and self._seeds.refused_at != meeting.address):
@@ -286,11 +290,18 @@ class StoreMeetings:
                 delay_s = await self._judge(meeting, peer, hello)
         except DynamoError as error:
             log.debug("The store at {to} was not read: {why}", to=meeting.address, why=error)
-            if isinstance(error, PeerUnreachable) and self._seeds.refused_at != meeting.address:
-                self._end(meeting, is_resolved=False)
+            if isinstance(error, PeerFault):
+                self._lose_contact(meeting)
         meeting.attempts += 1
         self._update_hold()
         return delay_s
+
+    def _lose_contact(self, meeting: Meeting) -> None:
+        """End a meeting whose node is gone, unless nothing else would keep this node waiting."""
+        meeting.is_silent = True
+        has_other_hold = any(m.must_wait and not m.is_silent for m in self.by_address.values())
+        if has_other_hold or self._seeds.refused_at != meeting.address:
+            self._end(meeting, is_resolved=True)
 
     def _is_resolved(self, meeting: Meeting, hello: NodeInfo) -> bool:
         """Return True if the node at the address is a member now, or its store is gone."""

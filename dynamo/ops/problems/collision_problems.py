@@ -11,7 +11,7 @@ from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.phrases import format_names
 from dynamo.text.problem_reports import SEED_VETOED
 
-_REMEDIES = (
+_REMEDIES: tuple[Remedy, ...] = (
     Remedy(
         "Keep both stores, and copy the files that you need. For that, remove the nodes of each "
         "from cluster.seeds of the other, and restart those that you change."
@@ -65,4 +65,11 @@ def _describe_meeting(host: str, meeting: Meeting) -> Problem:
     else:
         impact += f"{host} goes on serving. Let no load balancer mix the two."
     impact = " ".join([*meeting.stores, impact])
-    return Problem("store_collision", "warn", other, summary, impact, _REMEDIES, meeting.must_wait)
+    remedies = _REMEDIES
+    if meeting.is_silent:
+        advice = (
+            f"{meeting.address} does not answer, and a merge needs a node of that store. Start it. "
+            f"If it has moved, correct cluster.seeds of {host}, and restart {host}."
+        )
+        remedies = (Remedy(advice), *remedies)
+    return Problem("store_collision", "warn", other, summary, impact, remedies, meeting.must_wait)
