@@ -70,7 +70,8 @@ cluster:
                            # It cannot be changed. `dynamo init` generates one for a new cluster.
   seeds: []                # cluster addresses of some members, e.g. [192.0.2.10:7001]
                            # A new node joins through them. This node's own address may be in the
-                           # list. With an empty list, a new node bootstraps a new cluster.
+                           # list. A new cluster forms once all of them have answered, and at once
+                           # if the list is empty.
   join_only: false         # true: a new node never bootstraps a cluster, and waits for an existing
                            # one. The command from `dynamo invite` sets it
   secret: null             # long random string shared by all nodes; it encrypts internode traffic.

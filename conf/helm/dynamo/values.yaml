@@ -15,8 +15,7 @@ fullnameOverride: ""
 nodes: 3
 
 # The number of nodes that may create the cluster. Further pods only join it. When a store of one or
-# two nodes grows, `helm upgrade` finds this by itself. With `helm template` or Argo CD, set it to the
-# former `nodes` in the same change.
+# two nodes grows, `helm upgrade` finds this by itself.
 initialNodes: 0
 
 # The name of the cluster, which can never be changed. By default that of the StatefulSet.

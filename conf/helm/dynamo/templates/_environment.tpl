@@ -29,10 +29,9 @@
 {{- end }}
 
 {{/*
-The number of pods that may create the cluster, or "" for all. It is set when new pods become seeds,
-because only then could they find each other without an old one. That growth restarts the pods
-anyway, and the number stays afterwards, so that it never causes a restart. After a scale to 0, only
-the first pod is known to have a volume.
+The number of pods that may create the cluster, or "" for all. It is set when new pods become seeds.
+That growth restarts the pods anyway, and the number stays afterwards, so that it never causes a
+restart. After a scale to 0, only the first pod is known to have a volume.
 */}}
 {{- define "dynamo.initialNodes" -}}
 {{- $count := "" }}
