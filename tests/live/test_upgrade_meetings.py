@@ -14,6 +14,7 @@ from tests.support.releases import LAST
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
 FILE = "/v1/buckets/docs/objects/file"
+SETTINGS = "/v1/buckets/docs/settings"
 
 
 async def restart(cluster: Cluster, name: str, *seeds: str) -> None:
@@ -69,39 +70,63 @@ async def test_a_refusal_of_the_last_release_outlasts_the_upgrade_until_consent(
         await cluster.close()
 
 
-@pytest.mark.parametrize(("older", "newer"), [("n1", "n2"), ("n2", "n1")])
+async def grow_without_first_node(cluster: Cluster) -> None:
+    """Stop n1, whose files expire, and start n2 and n3 with all three as seeds."""
+    cluster["n1"].start()
+    await cluster.ready("n1")
+    assert (await cluster.ask("n1", "PUT", "/v1/buckets/docs")).status == 201
+    expiry = b'{"expiry": [{"prefix": "", "days": 1}]}'
+    assert (await cluster.ask("n1", "PUT", SETTINGS, expiry)).status == 200
+    cluster["n1"].send(signal.SIGTERM)
+    await cluster["n1"].ended()
+    for node in cluster.nodes.values():
+        node.configure([seed.cluster for seed in cluster.nodes.values()])
+    for name in ("n2", "n3"):
+        cluster[name].start()
+
+
 @pytest_twisted.ensureDeferred
-async def test_the_last_release_does_not_merge_against_a_veto(
-    tmp_path: Path, older: str, newer: str
+async def test_a_node_of_the_last_release_founds_no_store_with_one_that_waits(
+    tmp_path: Path,
 ) -> None:
-    """n2 and n3 found a store while their seed n1, whose files expire, is down."""
     cluster = Cluster(tmp_path, ("n1", "n2", "n3"), seeds=())
-    cluster[older].code = LAST.code
-    cluster["n3"].code = cluster["n2"].code
-    settings = "/v1/buckets/docs/settings"
+    cluster["n1"].code = cluster["n2"].code = LAST.code
     try:
-        cluster["n1"].start()
-        await cluster.ready("n1")
-        assert (await cluster.ask("n1", "PUT", "/v1/buckets/docs")).status == 201
-        expiry = b'{"expiry": [{"prefix": "", "days": 1}]}'
-        assert (await cluster.ask("n1", "PUT", settings, expiry)).status == 200
-        cluster["n1"].send(signal.SIGTERM)
-        await cluster["n1"].ended()
-        for node in cluster.nodes.values():
-            node.configure([seed.cluster for seed in cluster.nodes.values()])
+        await grow_without_first_node(cluster)
+
+        async def is_logged() -> bool:
+            silence = f"The seed 127.0.0.1:{cluster['n1'].cluster} has not answered."
+            return silence in cluster["n3"].log_text()
+
+        await until(is_logged, "n3 names its silent seed", START_S)
         for name in ("n2", "n3"):
-            cluster[name].start()
+            assert (await cluster.ask(name, "GET", SETTINGS)).status == 503
+        cluster["n1"].start()
+        for name in cluster.nodes:
+            await cluster.ready(name)
+            assert (await cluster.ask(name, "GET", SETTINGS)).json()["expiry"]
+        assert cluster.tracebacks() == ""
+    finally:
+        await cluster.close()
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_store_that_the_last_release_has_founded_early_waits_for_consent(
+    tmp_path: Path,
+) -> None:
+    cluster = Cluster(tmp_path, ("n1", "n2", "n3"), seeds=())
+    cluster["n2"].code = cluster["n3"].code = LAST.code
+    try:
+        await grow_without_first_node(cluster)
         for name in ("n2", "n3"):
             await cluster.ready(name)
         assert (await cluster.ask("n2", "PUT", "/v1/buckets/docs")).status == 201
         assert (await cluster.ask("n2", "PUT", FILE, b"n2")).status == 200
         cluster["n1"].start()
-        await await_collision(cluster, newer)
-        await cluster.ready("n1")
-        assert "lifecycle setting" in cluster[newer].log_text()
-        assert not (await cluster.ask("n2", "GET", settings)).json()["expiry"]
+        await await_collision(cluster, "n1")
+        assert not (await cluster.ask("n2", "GET", SETTINGS)).json()["expiry"]
         assert (await cluster.ask("n2", "GET", FILE)).body == b"n2"
-        consent = await cluster.ask(newer, "POST", "/v1/cluster/merge", b'{"keep": "n2"}')
+        consent = await cluster.ask("n1", "POST", "/v1/cluster/merge", b'{"keep": "n2"}')
         assert consent.status == 202
 
         async def has_merged() -> bool:
