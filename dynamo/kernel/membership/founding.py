@@ -94,7 +94,7 @@ class FoundingGuard:
             sentences.append(
                 f"{name} is empty, and creates a new cluster only when all seeds have answered, "
                 "because a silent one may have the data. Start each silent seed. Only if it has no "
-                f"data, take it off cluster.seeds instead, and restart the nodes that list it: "
+                "data, take it off cluster.seeds instead, and restart the nodes that list it: "
                 f"{listers}."
             )
         return " ".join(sentences)

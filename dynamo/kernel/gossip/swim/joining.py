@@ -180,7 +180,7 @@ class Joiner:
         """Keep asking the seeds that no running member accounts for, until there is a cluster."""
         local = self._local
         running = [entry.member for entry in self._table if entry.member.is_running]
-        if local.me.lineage or any(member.lineage for member in running):
+        if any(member.lineage or member.layout for member in (local.me, *running)):
             return
         addresses = {member.address for member in running}
         seeds = [s for s, name in self._seeds.items() if self._is_down(name) and s not in addresses]
