@@ -1,6 +1,5 @@
 """The examples with which the modules of histories, handovers, purges and merges begin."""
 
-import attrs
 import pytest
 
 from dynamo.kernel.handover.gate import HeldForSnapshots
@@ -12,7 +11,6 @@ from dynamo.kernel.membership.journal_replay import (
 )
 from dynamo.kernel.model.formats.entries import ADMIN, FORMER_ADMIN
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
-from dynamo.kernel.model.merge_veto import NodeAccess
 from dynamo.kernel.model.merged_settings import Terms
 from dynamo.kernel.model.purge_evidence import JournalCoverage, JournalRound
 from dynamo.kernel.model.store_contents import Collision
@@ -30,6 +28,7 @@ from tests.kernel.model.test_store_meeting import (
     first_start,
     judge,
     make_store,
+    nodes,
     real_store,
 )
 from tests.kernel.rebalance.test_journal_replay import FILE, RIVAL, OutdatedNode, make_round
@@ -108,16 +107,15 @@ def test_journal_replay():
 
 
 def test_store_meeting():
-    def make_new_store(age_s, has_files=True):
-        states = first_start(INTERIM_MS)
-        return make_store(OTHER, states, has_files, age_s=age_s, founded_s=age_s, has_seed=True)
-
-    n1 = real_store(has_seed=True, is_joining=True)
-    assert judge(n1, make_new_store(60)) == (REAL, Terms.REPLACEMENT)
-    new_store = attrs.evolve(make_new_store(60), access=NodeAccess(requires_keys=True))
-    assert "public setting" in judge_meeting(n1, new_store).veto.text
-    assert Collision("bucket", "b") in judge_meeting(n1, make_new_store(3600)).collisions
-    assert judge(n1, make_new_store(3600, has_files=False)) == (REAL, Terms.BLANK)
+    n1 = make_store(OTHER, first_start(INTERIM_MS), age_s=5, **nodes("1"))
+    blank_n1 = make_store(OTHER, first_start(INTERIM_MS), has_files=False, age_s=5, **nodes("1"))
+    both, only_n2 = (
+        real_store(has_seed=True, uptime_s=3600, **nodes("123", up)) for up in ("23", "2")
+    )
+    assert judge(both, n1) == (REAL, Terms.REPLACEMENT)
+    assert Collision("bucket", "b") in judge_meeting(only_n2, n1).collisions
+    assert judge(only_n2, n1, REAL) == (REAL, Terms.CONSENT)
+    assert judge(only_n2, blank_n1) == (REAL, Terms.BLANK)
 
 
 def test_table_merge():

@@ -14,7 +14,7 @@ from dynamo.kernel.membership.bucket_usage import BucketUsageSurvey
 from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.model import bucket
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.entries import permissions_prefix
+from dynamo.kernel.model.formats.entries import ADMIN, permissions_prefix
 from dynamo.kernel.model.merged_settings import Terms
 from dynamo.kernel.model.purge_evidence import JournalCoverage
 from dynamo.kernel.model.reconciliation import RETENTION_MS
@@ -323,7 +323,7 @@ def test_a_late_node_replays_the_longest_journal_of_the_other_cluster_once(monke
 @pytest.mark.parametrize(
     ("record", "changes"),
     [
-        ("no record", {}),
+        (ADMIN, {}),  # A blank store, without a record.
         (RECORD, {"standing": Standing(OTHER_LINEAGE)}),
         (RECORD, {"layout": 1}),
     ],

@@ -1,4 +1,4 @@
-"""The three outcomes of a meeting of two stores, and the terms on which they merge."""
+"""Whether two stores that meet stay apart, and the terms on which they merge."""
 
 import attrs
 import pytest
@@ -27,7 +27,13 @@ from dynamo.kernel.model.store_contents import (
     list_collisions,
     list_dropped,
 )
-from dynamo.kernel.model.store_meeting import EARLY_S, REPLACEMENT_S, Refusal, Store, judge_meeting
+from dynamo.kernel.model.store_meeting import (
+    REPLACEMENT_S,
+    Refusal,
+    Store,
+    has_names_of_down_members,
+    judge_meeting,
+)
 from dynamo.kernel.model.table_merge import ClusterTable, Merge, plan_table_merge
 from tests.kernel.model.test_merge_conflicts import SETTINGS, create, describe
 from tests.support.bucket_tables import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
@@ -56,6 +62,13 @@ def make_store(lineage, states, has_files=True, **evidence):
 
 def real_store(**evidence):
     return make_store(REAL, [*first_start(REAL_MS), create(REAL_MS, public="read")], **evidence)
+
+
+def nodes(names, live=None, moved=""):
+    """Return the evidence of hosts with one-letter names. Those in `moved` have other addresses."""
+    hosts = frozenset(ord(name) + 1000 * (name in moved) for name in names)
+    live_names = frozenset(names if live is None else live)
+    return {"names": frozenset(names), "live_names": live_names, "hosts": hosts}
 
 
 def judge(first, second, kept=0):
@@ -95,7 +108,9 @@ def test_of_two_blank_stores_the_one_that_joins_yields():
     blank = make_store(REAL, first_start(INTERIM_MS), has_files=False)
     newcomer = make_store(OTHER, first_start(REAL_MS), has_files=False)
     assert judge(blank, newcomer) == (OTHER, Terms.BLANK)
-    assert judge(blank, attrs.evolve(newcomer, is_joining=True)) == (REAL, Terms.BLANK)
+    joining_blank, joining = (attrs.evolve(store, is_joining=True) for store in (blank, newcomer))
+    assert judge(blank, joining) == (REAL, Terms.BLANK)
+    assert judge(joining_blank, newcomer) == judge(joining_blank, joining) == (OTHER, Terms.BLANK)
 
 
 @pytest.mark.parametrize("has_seed", [False, True])
@@ -116,10 +131,9 @@ def test_a_newcomer_does_not_reconfigure_the_empty_bucket_that_it_joins(has_seed
         ("\0unknown", "c"),
     ],
 )
-def test_a_configured_store_yields_only_to_a_silent_seed(other_ms, name, history):
+def test_a_configured_store_is_not_blank(other_ms, name, history):
     states = [*first_start(other_ms), play(name, history, other_ms)]
     assert judge(real_store(), make_store(OTHER, states, has_files=False)) is None
-    assert judge(real_store(), make_store(OTHER, states, founded_s=1)) == (REAL, Terms.UNION)
 
 
 def test_the_keys_of_a_race_for_the_first_key_are_automatic():
@@ -136,158 +150,151 @@ def test_a_store_whose_members_do_not_all_answer_may_have_files():
     assert judge(real_store(), Store(unknown)) is None
 
 
-@pytest.mark.parametrize(
-    ("other_ms", "founded_s", "yields"),
-    [
-        (INTERIM_MS, 0, True),
-        (INTERIM_MS, EARLY_S, True),
-        (INTERIM_MS, EARLY_S + 1, False),
-        (INTERIM_MS, -1, False),
-        (INTERIM_MS, None, False),
-    ],
-)
-def test_silent_seeds_count_only_for_minutes(other_ms, founded_s, yields):
-    other = make_store(OTHER, first_start(other_ms), founded_s=founded_s)
-    assert judge(real_store(), other) == ((REAL, Terms.REPLACEMENT) if yields else None)
+@AGES
+@pytest.mark.parametrize("is_joining", [False, True])
+@pytest.mark.parametrize("has_seed", [False, True])
+def test_two_stores_with_files_stay_apart_whatever_their_seeds(other_ms, has_seed, is_joining):
+    real = make_store(REAL, first_start(REAL_MS), has_seed=has_seed, **nodes("a"))
+    other = make_store(
+        OTHER, first_start(other_ms), has_seed=True, is_joining=is_joining, **nodes("bc")
+    )
+    assert judge(real, other) is None
 
 
 @pytest.mark.parametrize("has_files", [False, True])
 def test_a_store_with_another_bootstrap_secret_yields_only_if_it_is_blank(has_files):
-    evidence = {"hosts": frozenset({1}), "founded_s": 1, "has_other_secret": True}
-    other = make_store(OTHER, first_start(INTERIM_MS), has_files, **evidence)
-    verdict = judge(real_store(hosts=frozenset({1, 2}), has_other_secret=True), other)
+    other = make_store(
+        OTHER, first_start(INTERIM_MS), has_files, has_other_secret=True, **nodes("a")
+    )
+    verdict = judge(real_store(has_other_secret=True, **nodes("abc", "bc")), other)
     assert verdict == (None if has_files else (REAL, Terms.BLANK))
 
 
-def test_of_two_stores_that_were_founded_without_each_other_the_younger_yields():
-    other = make_store(OTHER, [create(INTERIM_MS, public="read")], founded_s=1)
-    assert judge(real_store(founded_s=1), other) == (REAL, Terms.UNION)
-
-
-@pytest.mark.parametrize("is_rule_new", [False, True])
-def test_a_configured_store_that_yields_opens_and_expires_no_file(is_rule_new):
-    rules = {"public": "read", "lifecycle": "a"}
-    old_rules, new_rules = ({}, rules) if is_rule_new else (rules, {})
-    real = make_store(REAL, [create(REAL_MS, **old_rules), entry(KEY, REAL_MS)])
-    states = [create(INTERIM_MS, **new_rules), entry(APP, INTERIM_MS, RESTRICTED_KEY)]
-    table = store_merge(real, make_store(OTHER, states, founded_s=1))
-    settings, differences = describe(table["b"])
-    assert (settings, len(differences), table[APP].deleted) == ({}, 2, True)
-
-
-def nodes(names, live, hosts):
-    return {"names": frozenset(names), "live_names": frozenset(live), "hosts": frozenset(hosts)}
-
-
 @pytest.mark.parametrize(
-    ("names", "live_names", "age_s", "yields"),
+    ("names", "live_names", "are_down"),
     [
-        ("a", "bc", EARLY_S, True),
-        ("ab", "c", 0, True),
-        ("a", "bc", EARLY_S + 1, False),
-        ("a", "abc", 0, False),
-        ("ad", "bc", 0, False),
+        ("a", "bc", True),
+        ("ab", "c", True),
+        ("a", "abc", False),
+        ("ad", "bc", False),
+        ("", "b", False),
     ],
 )
-def test_the_names_of_members_that_are_down_count_for_minutes(names, live_names, age_s, yields):
-    real = real_store(has_seed=True, **nodes("abc", live_names, {1, 2, 3}))
-    other = make_store(OTHER, [create(INTERIM_MS, n=5)], age_s=age_s, **nodes(names, names, {9}))
-    assert judge(real, other) == ((REAL, Terms.REPLACEMENT) if yields else None)
+def test_a_store_may_have_the_names_of_members_that_are_down(names, live_names, are_down):
+    other = make_store(OTHER, [], **nodes(names))
+    assert has_names_of_down_members(other, real_store(**nodes("abc", live_names))) == are_down
 
 
 @pytest.mark.parametrize("has_files", [False, True])
 @pytest.mark.parametrize("is_seed", [False, True])
 def test_a_used_trial_does_not_pass_for_a_member_of_its_name(has_files, is_seed):
-    real = real_store(has_seed=is_seed, **nodes("abc", "bc", {1, 2, 3}))
-    states = first_start(INTERIM_MS)
-    other = make_store(OTHER, states, has_files=has_files, **nodes("a", "a", {9}))
-    assert judge(real, other) == (None if has_files and not is_seed else (REAL, Terms.REPLACEMENT))
+    real = real_store(has_seed=is_seed, **nodes("abc", "bc"))
+    other = make_store(OTHER, first_start(INTERIM_MS), has_files, **nodes("a", moved="a"))
+    assert judge(real, other) == (None if has_files else (REAL, Terms.BLANK))
 
 
-@pytest.mark.parametrize("host", [1, 9])
-def test_a_wide_key_of_a_replacement_stays_only_at_the_old_address(host):
+def test_a_wide_key_of_a_replacement_stays_only_at_the_old_address():
+    real = real_store(**nodes("abc", "bc"))
     states = [entry(APP, INTERIM_MS, RESTRICTED_KEY)]
-    other = make_store(OTHER, states, **nodes("a", "a", {host}))
-    assert store_merge(real_store(**nodes("ab", "b", {1, 2})), other)[APP].exists == (host == 1)
+    assert store_merge(real, make_store(OTHER, states, **nodes("a")))[APP].exists
+    assert judge(real, make_store(OTHER, states, **nodes("a", moved="a"))) is None
 
 
 def test_a_blank_cluster_yields_to_the_namesake_of_a_member_as_in_earlier_releases():
-    blank = make_store(REAL, first_start(REAL_MS), has_files=False, **nodes("ab", "b", {1, 2}))
-    other = make_store(OTHER, first_start(INTERIM_MS), **nodes("a", "a", {9}))
+    blank = make_store(REAL, first_start(REAL_MS), has_files=False, **nodes("ab", "b"))
+    other = make_store(OTHER, first_start(INTERIM_MS), **nodes("a", moved="a"))
     assert judge(blank, other) == (OTHER, Terms.BLANK)
 
 
-def test_a_new_cluster_does_not_take_its_replaced_member_for_a_silent_seed():
-    real = real_store(founded_s=60, **nodes("abc", "bc", {1, 2, 3}))
-    other = make_store(OTHER, first_start(INTERIM_MS), age_s=-1, **nodes("a", "a", {9}))
-    assert judge(real, other) is None
-
-
-def test_no_store_yields_to_a_seed_that_has_the_name_of_a_running_node():
-    other = make_store(OTHER, first_start(INTERIM_MS), founded_s=1, **nodes("ab", "ab", {1, 2}))
-    assert judge(real_store(**nodes("a", "a", {9})), other) is None
-
-
-def test_a_real_store_that_started_without_a_blank_machine_does_not_yield_to_it():
-    real = make_store(REAL, first_start(INTERIM_MS), founded_s=1)
-    blank = make_store(OTHER, first_start(REAL_MS), has_files=False)
-    assert judge(real, blank) == (REAL, Terms.BLANK)
+def judge_return(members, live_names, emptied, uptime_s=0.0, real_age_s=0.0, age_s=0.0):
+    """Return True if emptied members with files and settings yield, or False for a refusal."""
+    real = real_store(uptime_s=uptime_s, age_s=real_age_s, **nodes(members, live_names))
+    other = make_store(OTHER, [create(INTERIM_MS, n=5)], age_s=age_s, **nodes(emptied))
+    verdict = judge(real, other)
+    assert verdict in (None, (REAL, Terms.REPLACEMENT))
+    return verdict is not None
 
 
 @pytest.mark.parametrize(
-    ("other_ms", "hosts", "age_s", "real_age_s", "yields"),
+    ("members", "live_names", "emptied", "yields"),
     [
-        (INTERIM_MS, {1}, REPLACEMENT_S, REPLACEMENT_S, True),
-        (INTERIM_MS, {1, 2}, 0, 0, True),
-        (INTERIM_MS, {1}, 10**7, 2 * 10**7, True),
-        (INTERIM_MS, {1}, 10**7, 2 * 10**7 - 1, False),
-        (INTERIM_MS, {1, 3}, 0, 0, False),
-        (INTERIM_MS, {1, 2, 3}, EARLY_S + 1, 0, False),
-        (INTERIM_MS, set(), 0, 0, False),
-        (REAL_MS - 500, {1}, 0, EARLY_S + 1, False),
+        ("abc", "bc", "a", True),
+        ("abc", "abc", "a", True),
+        ("abc", "b", "a", False),
+        ("abc", "ab", "a", False),  # The former process of a may not have been missed yet.
+        ("abc", "c", "ab", False),
+        ("abcde", "cde", "ab", True),
+        ("abcde", "bcd", "ab", False),
+        ("abc", "abc", "abc", False),
+        ("abc", "bc", "ad", False),
+        ("abc", "bc", "", False),
+        ("a", "a", "abc", False),
     ],
 )
-def test_members_that_returned_empty_yield_even_if_configured(
-    other_ms, hosts, age_s, real_age_s, yields
+@pytest.mark.parametrize("uptime_s", [0, 10**6])
+def test_members_that_returned_empty_yield_only_to_a_running_majority(
+    members, live_names, emptied, yields, uptime_s
 ):
-    real = real_store(hosts=frozenset({1, 2}), age_s=real_age_s)
-    other = make_store(OTHER, [create(other_ms, n=5)], hosts=frozenset(hosts), age_s=age_s)
-    assert judge(real, other) == ((REAL, Terms.REPLACEMENT) if yields else None)
+    assert judge_return(members, live_names, emptied, uptime_s) == yields
 
 
-@pytest.mark.parametrize("hosts", [{1}, {1, 2, 3}], ids=["returned empty", "founded early"])
+@pytest.mark.parametrize(
+    "meeting", [("ab", "b", "a"), ("abcd", "bc", "a"), ("abcd", "cd", "ab")], ids=str
+)
+@pytest.mark.parametrize(("uptime_s", "yields"), [(61, True), (60, False), (0, False)])
+def test_half_of_the_members_are_enough_if_they_have_run_all_the_while(meeting, uptime_s, yields):
+    assert judge_return(*meeting, uptime_s, age_s=60) == yields
+
+
+@pytest.mark.parametrize(
+    ("age_s", "real_age_s", "yields"),
+    [
+        (REPLACEMENT_S, REPLACEMENT_S, True),
+        (REPLACEMENT_S + 1, REPLACEMENT_S + 1, False),
+        (10**7, 2 * 10**7, True),
+        (10**7, 2 * 10**7 - 1, False),
+    ],
+)
+def test_a_store_that_has_outlived_the_trial_on_its_machines_does_not_yield(
+    age_s, real_age_s, yields
+):
+    assert judge_return("abc", "bc", "a", real_age_s=real_age_s, age_s=age_s) == yields
+
+
+def test_an_older_store_has_not_returned_empty():
+    older = make_store(OTHER, [create(REAL_MS - 500, n=5)], **nodes("a"))
+    assert judge(real_store(**nodes("abc", "bc")), older) is None
+
+
+@pytest.mark.parametrize("has_files", [False, True])
+def test_a_member_that_returned_empty_yields_to_a_cluster_that_is_still_blank(has_files):
+    real = make_store(REAL, first_start(REAL_MS), has_files=False, **nodes("abc", "bc"))
+    other = make_store(OTHER, first_start(INTERIM_MS), has_files, **nodes("a"))
+    assert judge(real, other) == (REAL, Terms.REPLACEMENT)
+
+
 @pytest.mark.parametrize(("age_s", "yields"), [(0, True), (-1, False)])
-def test_a_clock_that_was_set_back_does_not_make_a_store_yield(hosts, age_s, yields):
-    older = real_store(hosts=frozenset({1, 2}), age_s=100)
-    other = make_store(OTHER, first_start(INTERIM_MS), hosts=frozenset(hosts), age_s=age_s)
-    assert judge(older, other) == ((REAL, Terms.REPLACEMENT) if yields else None)
+def test_a_clock_that_was_set_back_does_not_make_a_store_yield(age_s, yields):
+    assert judge_return("abc", "bc", "a", real_age_s=100, age_s=age_s) == yields
 
 
 def test_a_slow_clock_on_the_same_hosts_does_not_make_the_real_store_yield():
-    hosts = frozenset({1, 2})
-    interim = make_store(OTHER, first_start(1), hosts=hosts)
-    assert judge(real_store(hosts=hosts), interim) is None
-
-
-@pytest.mark.parametrize("age_s", [EARLY_S, EARLY_S + 1])
-def test_growth_while_the_only_volume_was_missing_counts_like_a_silent_seed(age_s):
-    other = make_store(OTHER, first_start(INTERIM_MS), hosts=frozenset({1, 2, 3}), age_s=age_s)
-    verdict = judge(real_store(hosts=frozenset({1})), other)
-    assert verdict == ((REAL, Terms.REPLACEMENT) if age_s == EARLY_S else None)
+    interim = make_store(OTHER, first_start(1), uptime_s=60, **nodes("ab"))
+    assert judge(real_store(**nodes("ab")), interim) is None
 
 
 @given(SETTINGS, st.sampled_from(["", "cp", "cd"]))
 def test_a_bucket_that_nobody_configured_takes_the_established_settings(settings, history):
-    members = nodes("abc", "bc", {1, 2, 3})
+    members = nodes("abc", "bc")
     real = make_store(REAL, [create(REAL_MS, history, **settings)], **members)
-    stand_in = make_store(OTHER, first_start(INTERIM_MS), **nodes("a", "a", {1}))
+    stand_in = make_store(OTHER, first_start(INTERIM_MS), **nodes("a"))
     assert describe(store_merge(real, stand_in)["b"]) == (settings, [])
 
 
 def test_a_configured_bucket_of_a_stand_in_gets_safe_settings_and_a_conflict():
-    real = make_store(REAL, [create(REAL_MS, lifecycle="a")], hosts=frozenset({1, 2}))
+    real = make_store(REAL, [create(REAL_MS, lifecycle="a")], **nodes("abc", "bc"))
     settings = {"object-lock": "COMPLIANCE Years 7"}
-    stand_in = make_store(OTHER, [create(INTERIM_MS, **settings)], hosts=frozenset({1}))
+    stand_in = make_store(OTHER, [create(INTERIM_MS, **settings)], **nodes("a"))
     settings, differences = describe(store_merge(real, stand_in)["b"])
     assert (settings, len(differences)) == ({"object-lock": "on"}, 2)
 
@@ -318,17 +325,16 @@ APP = ACCESS_KEY_PREFIX + "app"
         ({TRUST_PREFIX + "1": b""}, {}, "the users of single sign-on"),
     ],
 )
-def test_stores_without_a_shared_name_collide_only_through_a_credential(
+def test_stores_without_a_shared_name_stay_apart_and_a_wide_credential_is_named(
     entries, settings, credential
 ):
     real = make_store(REAL, [own_bucket(REAL_MS, **settings)])
     states = [entry(name, INTERIM_MS, content) for name, content in entries.items()]
     other = make_store(OTHER, [own_bucket(INTERIM_MS), *states])
-    if credential is None:
-        assert judge(real, other) == (REAL, Terms.UNION)
-        assert judge_meeting(real, other) == Merge(real.table, other.table)
-    else:
-        assert judge_meeting(real, other) == Refusal([("credential", credential)])
+    refusal = judge_meeting(real, other)
+    assert refusal == Refusal([("credential", credential)] if credential else [])
+    assert (credential or "They share no name") in refusal.describe()
+    assert judge(real, other, OTHER) == (OTHER, Terms.CONSENT)
 
 
 def test_deleted_buckets_and_revoked_keys_collide_and_are_named():
@@ -390,25 +396,6 @@ def test_after_consent_no_credential_of_the_other_store_reaches_the_kept_files(o
     assert table[FORMER_ADMIN + b"token".hex()].exists
 
 
-def test_a_store_on_the_same_hosts_was_not_founded_early():
-    older = make_store(REAL, first_start(REAL_MS), hosts=frozenset({1, 2}))
-    other = make_store(OTHER, [create(INTERIM_MS, n=5)], hosts=older.hosts)
-    assert judge(older, other) is None
-
-
-def test_a_store_that_was_configured_while_the_only_volume_was_missing_yields():
-    other = make_store(OTHER, [create(INTERIM_MS, n=5)], hosts=frozenset({1, 2, 3}))
-    assert judge(real_store(hosts=frozenset({1})), other) == (REAL, Terms.UNION)
-
-
-def test_a_seed_that_was_set_up_later_opens_and_expires_no_file():
-    early = make_store(REAL, first_start(REAL_MS), founded_s=1)
-    seed = make_store(OTHER, [create(INTERIM_MS, public="read", lifecycle="a")])
-    assert judge(early, seed) == (OTHER, Terms.UNION)
-    assert not {"public", "lifecycle"} & describe(store_merge(early, seed)["b"])[0].keys()
-    assert judge(early, make_store(OTHER, first_start(INTERIM_MS))) == (OTHER, Terms.REPLACEMENT)
-
-
 @pytest.mark.parametrize("buckets", [[], first_start(REAL_MS)[:1]], ids=["other name", "plain"])
 def test_a_blank_store_yields_to_a_newcomer_that_would_change_no_setting(buckets):
     newcomer = make_store(REAL, [own_bucket(REAL_MS, public="read"), *buckets], is_joining=True)
@@ -450,21 +437,15 @@ def test_a_setting_is_dropped_if_its_value_changes():
     assert list(list_dropped(*states)) == ["public of the bucket 'b'"]
 
 
-def test_new_nodes_yield_to_a_silent_seed_of_another_name():
-    other = make_store(OTHER, first_start(INTERIM_MS), founded_s=1, **nodes("bc", "bc", {2, 3}))
-    assert judge(real_store(**nodes("a", "a", {1})), other) == (REAL, Terms.REPLACEMENT)
-
-
 def test_of_two_stores_on_the_same_hosts_the_one_without_files_yields():
-    hosts = frozenset({1, 2})
-    real = make_store(REAL, first_start(REAL_MS), hosts=hosts)
-    empty = make_store(OTHER, first_start(INTERIM_MS), has_files=False, hosts=hosts)
-    assert judge_meeting(real, empty) == Merge(real.table, empty.table, Terms.REPLACEMENT)
+    real = make_store(REAL, first_start(REAL_MS), **nodes("ab"))
+    empty = make_store(OTHER, first_start(INTERIM_MS), has_files=False, **nodes("ab"))
+    assert judge_meeting(real, empty) == Merge(real.table, empty.table, Terms.BLANK)
 
 
 def test_only_the_kinds_that_collide_get_a_sentence():
     assert describe_collisions([("bucket", "a")]) == "Both have used the bucket 'a'."
-    assert describe_collisions([]) == ""
+    assert describe_collisions([]) == "They share no name, but both may have files or settings."
 
 
 @pytest.mark.parametrize("used_ids", [frozenset(), frozenset({b"bucket"}), None])
