@@ -58,6 +58,12 @@ def digest_of(machines, machine):
     return machines.view(machine).identity.buckets.digest()
 
 
+def list_codes(machines, machine):
+    return [
+        problem["code"] for problem in call(machines, machine, "GET", "/v1/problems")["problems"]
+    ]
+
+
 def find_collision(machines, machine):
     problems = call(machines, machine, "GET", "/v1/problems")["problems"]
     assert "other_cluster_contact" not in [problem["code"] for problem in problems]
@@ -73,6 +79,9 @@ def make_stores(real=(1,), real_seeds=(), trial_is_older=False):
     machines = make_fleet()
     for is_trial in (trial_is_older, not trial_is_older):
         members = (TRIAL,) if is_trial else real
+        if not is_trial and TRIAL in real_seeds:  # Empty nodes would wait for that seed.
+            start(machines, real, real)
+            machines.kill(*real)
         start(machines, members, () if is_trial else real_seeds)
         machines.put(members[0], "docs/file", b"trial" if is_trial else b"real")
         if is_trial:

@@ -41,12 +41,13 @@ def play(machines, machine, bucket, history, key, **properties):
             call(machines, machine, "DELETE", f"/v1/buckets/{bucket}{query}")
 
 
-def start_interim(machines, interim=(2, 3), seeds=ALL):
+def start_interim(machines, interim=(2, 3), members=ALL):
+    """Stop all members. Some of them then found a store on new disks, with no other seeds."""
     machines.world.run_for(5)
-    machines.kill(*seeds)
+    machines.kill(*members)
     for machine in interim:
         machines.restore(machine, None)
-        machines.start(machine, seeds=seeds)
+        machines.start(machine, seeds=interim)
     machines.await_health(interim)
 
 
@@ -64,28 +65,34 @@ def consent(machines, machine, keep="n1"):
     call(machines, machine, "POST", "/v1/cluster/merge", {"keep": keep})
 
 
-def merge(machines, members=ALL):
-    machines.start(1, seeds=members)
+def merge(machines, members=ALL, keep=""):
+    """Start the members that are down. With `keep`, an operator consents."""
+    for machine in members:
+        if not machines.is_running(machine):
+            machines.start(machine, seeds=members)
+    if keep:
+        consent(machines, 1, keep)
     machines.await_health(members)
     machines.world.run_for(15)
     tables = [machines.view(machine).identity.buckets for machine in members]
     assert len({table.digest() for table in tables}) == 1
 
 
-@pytest.mark.parametrize("founders", [(1,), pytest.param(ALL, marks=pytest.mark.long)])
-def test_buckets_keep_their_settings_and_the_files_of_both_clusters(founders):
-    """The layout of the interim cluster wins against one founder, and loses against three.
-
-    Only in the second case do its nodes prove to be members that have returned empty.
-    """
+@pytest.mark.parametrize(
+    ("founders", "emptied", "keep"),
+    [((1,), (2, 3), "n1"), pytest.param(ALL, (2,), "", marks=pytest.mark.long)],
+    ids=["consent", "returned empty"],
+)
+def test_buckets_keep_their_settings_and_the_files_of_both_clusters(founders, emptied, keep):
+    """The layout of the interim cluster wins against one founder, and loses against three."""
     machines = MachineFleet(1, 3)
     machines.form_cluster(founders)
     for real, interim in PAIRS:
         play(machines, 1, f"{real}-{interim}", real, "real", max_bytes=10**6)
-    start_interim(machines)
+    start_interim(machines, emptied)
     for real, interim in PAIRS:
         play(machines, 2, f"{real}-{interim}", interim, "interim")
-    merge(machines)
+    merge(machines, keep=keep)
     for real, interim in PAIRS:
         bucket = f"{real}-{interim}"
         expected = {"real": real not in GONE, "interim": interim not in GONE, "real-deleted": False}
@@ -114,7 +121,7 @@ def test_versioned_and_encrypted_files_of_either_cluster_stay_readable():
     call(machines, 2, "PUT", "/v1/buckets/plain/settings", settings)
     for path in ("docs/interim", "plain/interim", "plain/unwanted"):
         machines.put(2, path, body)
-    merge(machines)
+    merge(machines, keep="n1")
     before["replication"] |= {"n": 3, "r": 2, "w": 2}  # The defaults follow the ring's size.
     assert call(machines, 3, "GET", "/v1/buckets/docs/settings") == before
     machines.delete(1, "plain/unwanted")
@@ -136,7 +143,7 @@ def test_a_member_that_returns_after_the_merge_undoes_no_later_change():
     start_interim(machines, (3, 4, 5), members)
     for bucket in ("kept", "recreated"):
         play(machines, 3, bucket, "new", "interim")
-    merge(machines, (1, 3, 4, 5))
+    merge(machines, (1, 3, 4, 5), keep="n1")
     machines.create_bucket(1, "kept", max_bytes=10**7)
     call(machines, 1, "DELETE", "/v1/buckets/recreated?recursive=true")
     machines.create_bucket(1, "recreated")
@@ -167,7 +174,7 @@ def test_erasure_coded_interim_files_move_to_the_established_generation():
         "The file was not encoded",
     )
     machines.world.run_for(30)
-    merge(machines, members)
+    merge(machines, members, keep="n1")
     call(machines, 1, "POST", "/v1/deleted-buckets/coded/purge")
     machines.world.run_for(30)
     assert machines.get(1, "coded/interim").body == body

@@ -21,7 +21,7 @@ from dynamo.sim.run import run
 from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.world import World
 from tests.kernel.rebalance.test_outdated_recovery import RestoredFleet
-from tests.sim.test_cluster_merge import start_interim
+from tests.sim.test_cluster_merge import consent, start_interim
 from tests.support.machine_fleet import MachineFleet
 from tests.support.rebuild_fleet import CLUSTER
 
@@ -43,7 +43,7 @@ def test_merged_clusters_are_not_healthy_before_the_owners_have_all_files(has_re
         fleet.put(1, path, b"text")
     fleet.kill(1)
     for machine in members[1:]:
-        fleet.start(machine, seeds=members)
+        fleet.start(machine, seeds=members[1:])
     fleet.await_health(members[1:])
     fleet.start(1, seeds=members)
     fleet.world.node("n1").background.runner.pause("clearing")
@@ -286,6 +286,7 @@ def test_owners_are_no_witnesses_for_the_files_of_another_cluster(monkeypatch):
         fleet.await_tombstone_purge((2, 3))
     fleet.kill(2)  # So n1 cannot join, and hands nothing over.
     fleet.start(1, seeds=members)
+    consent(fleet, 1)
     fleet.wait_until(lambda: fleet.view(1).layout.has_member("n3"), "n1 kept its layout")
     fleet.world.run_for(2)
 

@@ -7,6 +7,7 @@ import pytest
 from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME, SET_ASIDE_RECORDS
 from dynamo.kernel.storage.records import purge_journal, set_aside
 from dynamo.sim.clients.http_client import request_bytes
+from tests.sim.test_cluster_merge import consent
 from tests.support.machine_fleet import MachineFleet
 
 pytestmark = pytest.mark.long
@@ -416,12 +417,13 @@ def test_a_new_node_at_a_reused_address_joins_only_its_seeds(machines):
     assert machines.get(6, "foreign/a").status == 404
 
 
-def test_a_configured_seed_merges_two_clusters(machines):
+def test_a_configured_seed_and_consent_merge_two_clusters(machines):
     form_second(machines, "dev")
     purge(machines, (5, 6), ["foreign/a"])
     machines.put(5, "foreign/b", b"text")
     machines.kill(6)
     machines.start(6, seeds=[5, 1])
+    consent(machines, 1)
     machines.await_health((1, 2, 3, 5, 6))
     assert served(machines, 5, ["b/stays", "foreign/b"]) == ["b/stays", "foreign/b"]
     assert [count_set_aside(machines, machine) for machine in (1, 2, 3, 5, 6)] == [0] * 5

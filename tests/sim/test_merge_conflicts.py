@@ -92,8 +92,8 @@ def test_a_trial_node_expires_publishes_and_unlocks_nothing(real_side, has_late_
 
 @pytest.mark.parametrize("has_late_member", [False, True])
 def test_a_member_that_was_configured_while_empty_expires_and_unlocks_nothing(has_late_member):
-    members = (*ALL, 4)
-    machines = MachineFleet(1, 4)
+    members = (*ALL, 4, 5)
+    machines = MachineFleet(1, 5)
     machines.form_cluster(members)
     make_locked_bucket(machines, 1)
     before = settings_of(machines, 1)
@@ -103,7 +103,7 @@ def test_a_member_that_was_configured_while_empty_expires_and_unlocks_nothing(ha
     machines.start(4, seeds=(4,))
     machines.await_health((4,))
     make_trial_bucket(machines, 4)
-    for machine in (1, 2) if has_late_member else ALL:
+    for machine in (1, 2, 5) if has_late_member else (*ALL, 5):
         machines.start(machine)
     machines.world.run_for(20)
     expire(machines, (1, 2))
@@ -116,9 +116,10 @@ def test_a_member_that_was_configured_while_empty_expires_and_unlocks_nothing(ha
 def check_all_members(machines, before, has_late_member):
     if has_late_member:
         machines.start(3)
-    machines.await_health((*ALL, 4))
-    expire(machines, (*ALL, 4))
-    for machine in (*ALL, 4):
+    members = range(1, len(machines.world.hosts) + 1)
+    machines.await_health(members)
+    expire(machines, members)
+    for machine in members:
         assert settings_of(machines, machine) == before
         assert machines.get(machine, "docs/file").body == b"file"
         assert not has_problem(machines, machine)
@@ -146,12 +147,12 @@ def test_a_store_serves_its_files_while_it_joins_the_ring_of_a_trial_node(quorum
 
 
 def test_a_rule_expires_interim_files_only_after_the_operator_has_chosen_it():
-    """The members have returned empty. Their bucket would yield if nobody had configured it."""
+    """A member has returned empty. Its bucket would yield if nobody had configured it."""
     machines = MachineFleet(1, 3)
     machines.form_cluster(ALL)
     make_trial_bucket(machines, 1)
     before = settings_of(machines, 1)
-    start_interim(machines)
+    start_interim(machines, (2,))
     machines.create_bucket(2, "docs", n=2)
     machines.put(2, "docs/file", b"file")
     merge(machines)
@@ -175,16 +176,18 @@ def test_empty_nodes_with_slow_clocks_unlock_nothing():
     machines.create_bucket(2, "docs")
     for clock in clocks:
         clock.jump(3600)
+    machines.kill(2, 3)
     merge(machines)
     assert settings_of(machines, 2) == before
     assert machines.get(2, "docs/file").body == b"file"
 
 
 def test_the_siblings_of_one_cluster_and_the_versions_of_the_other_stay_readable():
-    machines = MachineFleet(1, 3)
-    machines.form_cluster(ALL)
+    members = (*ALL, 4, 5)
+    machines = MachineFleet(1, 5)
+    machines.form_cluster(members)
     make_locked_bucket(machines, 1)
-    start_interim(machines)
+    start_interim(machines, (2, 3), members)
     machines.create_bucket(2, "docs", n=2)
     machines.isolate(2, 25)
     for machine in (2, 3):
@@ -192,26 +195,27 @@ def test_the_siblings_of_one_cluster_and_the_versions_of_the_other_stay_readable
     machines.world.run_for(40)
     before = machines.get(2, "docs/twins")
     assert before.status == 300
-    merge(machines)
+    merge(machines, members)
     assert machines.get(1, "docs/twins").status == 300
     assert machines.get(3, "docs/file").body == b"file"
     machines.create_bucket(1, "docs", conflicts="siblings", max_bytes=10**6)
 
 
 @pytest.mark.parametrize("delay_s", [0, 0.05, 0.1, 5])
-def test_growth_with_bootstrap_keeps_all_settings_and_needs_no_operator(delay_s):
+def test_a_new_disk_with_bootstrap_keeps_all_settings_and_needs_no_operator(delay_s):
     machines = MachineFleet(1, 3)
     for host in machines.world.hosts.values():
         host.config = replace(host.config, bootstrap=BootstrapConfig(buckets=("docs",)))
-    machines.form_cluster((1,))
+    machines.form_cluster(ALL)
     machines.world.run_for(1)
     make_trial_bucket(machines, 1)
     before = settings_of(machines, 1)
-    machines.kill(1)
-    for machine in (2, 3):
-        machines.start(machine, seeds=ALL)
+    machines.world.run_for(5)
+    machines.kill(*ALL)
+    machines.restore(2, None)
+    machines.start(2, seeds=())
     assert machines.world.run_until(lambda: machines.view(2).layout.lineage != 0, 0.01, 60)
     machines.world.run_for(delay_s)
     merge(machines)
-    assert settings_of(machines, 3) == before
-    assert describe_conflict(find_bucket(machines, 3)) is None
+    assert settings_of(machines, 2) == before
+    assert describe_conflict(find_bucket(machines, 2)) is None

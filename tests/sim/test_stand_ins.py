@@ -12,14 +12,17 @@ from dynamo.client.login import NO_LOGIN
 from dynamo.client.node_client import Timing
 from dynamo.http.request import Request
 from dynamo.kernel.model.merged_settings import read_settings
-from dynamo.kernel.model.store_meeting import EARLY_S
+from dynamo.kernel.model.store_meeting import REPLACEMENT_S
 from dynamo.sim.clients.http_client import request_bytes
 from tests.sim.separate_stores import (
     ALL,
     TRIAL,
     await_refusal,
+    configure,
+    digest_of,
     find_collision,
     is_ready,
+    list_codes,
     make_fleet,
     make_stores,
     node,
@@ -27,7 +30,7 @@ from tests.sim.separate_stores import (
     settings_of,
     start,
 )
-from tests.sim.test_cluster_merge import call
+from tests.sim.test_cluster_merge import call, consent
 from tests.support.s3 import request_of
 from tests.support.s3_commands import run_command, stream_response
 
@@ -82,9 +85,9 @@ def test_a_restored_store_does_not_reopen_the_bucket_of_its_original(tmp_path, h
     run_backup(machines, 1, f"make {tmp_path}")
     assert run_dynamo(machines, 1, "bucket set site --public no --yes").exit_code == 0
     machines.kill(1)
-    start(machines, (2, 3), ALL)
+    start(machines, (2, 3), (2, 3))
     run_backup(machines, 2, f"restore {tmp_path} --yes")
-    machines.start(1)
+    machines.start(1, seeds=ALL)
     await_refusal(machines, 1, 2)
     facts = find_collision(machines, 1)["means"]
     assert facts.count("has restored a backup") == facts.count("n3 has restored a backup") == 1
@@ -97,16 +100,17 @@ def test_a_restored_store_does_not_reopen_the_bucket_of_its_original(tmp_path, h
 
 
 @long
-def test_the_backups_of_a_store_continue_after_early_nodes_have_joined_it(tmp_path):
+def test_the_backups_of_a_store_continue_after_its_merge_with_a_larger_one(tmp_path):
     machines = make_fleet()
     start(machines, (1,), ())
     machines.put(1, "docs/old", b"old")
     run_backup(machines, 1, f"make {tmp_path}")
     lineage = machines.view(1).layout.lineage
     machines.kill(1)
-    start(machines, (2, 3), ALL)
+    start(machines, (2, 3), (2, 3))
     machines.put(2, "docs/new", b"new")
-    machines.start(1)
+    machines.start(1, seeds=ALL)
+    consent(machines, 1)
     machines.await_health(ALL)
     assert machines.view(1).layout.lineage != lineage
     run_backup(machines, 2, f"make {tmp_path}", status=1)  # Its listing lacks the old file.
@@ -134,6 +138,7 @@ def start_with_a_client(machines, order, seeds_of, pause_s, applies=False):
     for machine in order:
         machines.start(machine, seeds=seeds_of(machine))
         machines.world.run_until(upload, 0.25, pause_s)
+    machines.world.run_until(lambda: upload() or len(files) == len(order), 0.25, 15)
     machines.await_health(sorted(order))
     machines.world.run_for(15)
     return files
@@ -160,7 +165,7 @@ RETURNS = {
 
 @pytest.mark.parametrize("order", ORDERS, ids=str)
 @pytest.mark.parametrize("path", RETURNS)
-def test_a_stand_in_yields_and_keeps_its_files_in_each_start_order(path, order):
+def test_empty_nodes_join_and_no_upload_is_lost_in_each_start_order(path, order):
     members, emptied, seeds_of = RETURNS[path]
     if path.startswith("first"):
         order = order[::-1]
@@ -204,7 +209,7 @@ def test_a_deployment_ends_as_one_store_in_each_start_order(deployment, order):
         files.append("docs/real")
         machines.world.run_for(5)
         machines.kill(*former_machines)
-    if order[-1] == 1:  # It is slow to find the others, so it may get an apply of its own.
+    if order[-1] == 1:  # It is slow to find the others. Without seeds, it gets its own apply.
         machines.isolate(1, 11)
     files += start_with_a_client(machines, order, seeds.get, 4, applies=True)
     assert any("through" in path for path in files)
@@ -213,22 +218,126 @@ def test_a_deployment_ends_as_one_store_in_each_start_order(deployment, order):
     assert node(machines, 1).features.access.keys.secrets_of("shop", 0)[0] == "s" * 20
 
 
-@long
-@pytest.mark.parametrize("jump_s", [86_400, -86_400])
-def test_a_stand_in_yields_although_its_clock_was_set_after_the_start(jump_s):
-    machines = make_fleet(3)
-    start(machines, [1], ())
+def make_cluster(members=ALL):
+    """Return a cluster with a file in a versioned bucket. The only seed is n1, which has none."""
+    machines = make_fleet(len(members))
+    start(machines, (1,), ())
+    start(machines, members[1:], (1,))
+    machines.await_health(members)
+    configure(machines, 1, versioning="Enabled")
     machines.put(1, "docs/real", b"real")
-    settings = settings_of(machines, 1)
-    machines.kill(1)
-    start(machines, (2, 3), (1, 2, 3))
-    machines.put(3, "docs/early", b"early")
-    for host in machines.world.hosts.values():
-        host.wall_clock.jump(jump_s)
-    machines.start(1, seeds=(1, 2, 3))
-    machines.await_health((1, 2, 3))
+    machines.world.run_for(5)
+    return machines
+
+
+def replace_first_disk(machines, has_upload=True):
+    """Let n1 found a store on a new disk. The others find it only seconds later."""
+    machines.restore(1, None)
+    machines.isolate(1, 5)
+    start(machines, (1,), ())
+    assert "versioning" not in settings_of(machines, 1)
+    if has_upload:
+        machines.put(1, "docs/new", b"new")
+
+
+def check_yielded(machines, members=ALL, files=("docs/real", "docs/new")):
+    machines.await_health(members)
     machines.world.run_for(15)
-    check_one_store(machines, (1, 2, 3), ["docs/real", "docs/early"], settings)
+    settings = {"conflicts": "latest", "quorum": "strict", "owner": "root", "versioning": "Enabled"}
+    check_one_store(machines, members, files, settings)
+    assert not any("seed_vetoed" in list_codes(machines, machine) for machine in members)
+
+
+def check_apart(machines, other=2):
+    digests = [digest_of(machines, machine) for machine in (1, other)]
+    await_refusal(machines, 1, other)
+    machines.world.run_for(15)
+    assert [digest_of(machines, machine) for machine in (1, other)] == digests
+    assert machines.get(other, "docs/real", r="1").body == b"real"
+    assert machines.get(1, "docs/new").body == b"new"
+    for machine in (1, other):
+        assert "seed_vetoed" in list_codes(machines, machine)
+
+
+@pytest.mark.parametrize("members", [ALL, (1, 2)], ids=["majority", "survivor of two"])
+def test_a_first_node_with_a_new_disk_yields_to_the_members_that_have_run_all_the_while(members):
+    machines = make_cluster(members)
+    replace_first_disk(machines)
+    check_yielded(machines, members)
+
+
+def test_a_first_node_with_an_upload_yields_only_when_the_majority_is_up():
+    machines = make_cluster()
+    machines.kill(3)
+    machines.world.run_for(15)
+    replace_first_disk(machines)
+    check_apart(machines)
+    machines.start(3)
+    check_yielded(machines)
+
+
+@long
+def test_a_first_node_without_an_upload_yields_to_a_minority():
+    machines = make_cluster()
+    machines.kill(3)
+    machines.world.run_for(15)
+    replace_first_disk(machines, has_upload=False)
+    machines.wait_until(lambda: "versioning" in settings_of(machines, 1), "No merge")
+    machines.start(3)
+    check_yielded(machines, files=["docs/real"])
+
+
+@long
+def test_a_first_node_needs_consent_if_the_only_other_member_has_started_later():
+    machines = make_cluster((1, 2))
+    machines.kill(2)
+    replace_first_disk(machines)
+    machines.start(2)
+    check_apart(machines)
+    consent(machines, 2, keep="n2")
+    check_yielded(machines, (1, 2))
+
+
+@long
+def test_a_first_node_with_another_bootstrap_secret_needs_consent():
+    machines = make_cluster()
+    host = machines.world.hosts["n1"]
+    bootstrap = replace(host.config.bootstrap, key_secret="other-secret")
+    host.config = replace(host.config, bootstrap=bootstrap)
+    replace_first_disk(machines)
+    check_apart(machines)
+    consent(machines, 2, keep="n2")
+    check_yielded(machines)
+
+
+@long
+@pytest.mark.parametrize(
+    ("age_s", "yields"), [(REPLACEMENT_S - 3600, True), (REPLACEMENT_S, False)]
+)
+def test_a_store_that_has_outlived_a_trial_does_not_yield_to_its_forgotten_machines(age_s, yields):
+    machines = make_cluster()
+    machines.kill(*ALL)
+    replace_first_disk(machines)
+    machines.kill(1)
+    for host in machines.world.hosts.values():
+        host.wall_clock.jump(age_s)
+    for machine in ALL:
+        machines.start(machine)
+    (check_yielded if yields else check_apart)(machines)
+
+
+@long
+def test_a_stand_in_whose_clock_was_set_back_yields_when_that_is_corrected():
+    machines = make_cluster()
+    machines.kill(*ALL)
+    replace_first_disk(machines)
+    clock = machines.world.hosts["n1"].wall_clock
+    clock.jump(-3600)
+    for machine in (2, 3):
+        machines.start(machine)
+    check_apart(machines)
+    clock.jump(3600)
+    check_yielded(machines)
 
 
 @long
@@ -238,9 +347,10 @@ def test_a_snapshot_from_between_a_merge_and_the_join_brings_no_deleted_file_bac
     start(machines, [1], ())
     machines.put(1, "docs/real", b"real")
     machines.kill(1)
-    start(machines, (2, 3), (1, 2, 3))
+    start(machines, (2, 3), (2, 3))
     machines.kill(2)
     machines.start(1, seeds=(1, 2, 3))
+    consent(machines, 1)
     machines.world.run_for(5)
     assert not machines.view(1).layout.has_member("n1")
     snapshots = {machine: machines.snapshot(machine) for machine in (1, 3)}
@@ -260,13 +370,13 @@ def test_a_snapshot_from_between_a_merge_and_the_join_brings_no_deleted_file_bac
 
 
 @long
-def test_a_stand_in_that_is_stopping_does_not_keep_the_real_store_from_serving():
+def test_another_store_that_is_stopping_does_not_keep_the_real_one_from_serving():
     machines = make_fleet(3)
     start(machines, [1], ())
     machines.put(1, "docs/real", b"real")
     machines.kill(1)
-    start(machines, (2, 3), (1, 2, 3))
-    machines.put(3, "docs/early", b"early")
+    start(machines, (2, 3), (2, 3))
+    machines.put(3, "docs/other", b"other")
     machines.kill(2)
     machines.view(3).gossip_host.announce_stop()  # As while it waits for its last requests.
     machines.start(1, seeds=(1, 2, 3))
@@ -296,41 +406,17 @@ def test_a_first_start_needs_no_operator(order, seeds_of):
     assert files
 
 
-@pytest.mark.parametrize("evidence", ["secret", pytest.param("age", marks=long)])
-def test_a_store_that_has_started_without_the_trial_machine_does_not_yield_to_it(evidence):
+@pytest.mark.parametrize("has_same_secret", [True, pytest.param(False, marks=long)])
+def test_a_store_that_has_started_without_the_trial_machine_does_not_yield_to_it(has_same_secret):
     machines = make_stores()
     machines.kill(1)
     hosts = [machines.world.hosts[name] for name in ("n2", "n3")]
-    for host in hosts if evidence == "age" else ():
+    for host in hosts if has_same_secret else ():
         host.config = replace(host.config, bootstrap=machines.world.hosts["n4"].config.bootstrap)
-    start(machines, (2, 3), (2, 3, TRIAL))
+    start(machines, (2, 3), (2, 3))
     machines.put(2, "docs/file", b"real")
-    if evidence == "age":
-        machines.kill(2, 3)
-        for host in hosts:
-            host.wall_clock.jump(EARLY_S)
-        start(machines, (2, 3), (2, 3, TRIAL))
+    machines.kill(2, 3)
+    start(machines, (2, 3), (2, 3, TRIAL))
     machines.start(TRIAL, seeds=(2, 3, TRIAL))
     await_refusal(machines, 2, TRIAL)
     assert [is_ready(machines, machine) for machine in (2, 3, TRIAL)] == [True, True, False]
-
-
-@long
-def test_an_early_store_still_yields_after_a_node_has_changed_its_address():
-    machines = make_fleet(bootstrap=False)
-    start(machines, (1,), ())
-    machines.create_bucket(1, "docs")
-    machines.put(1, "docs/old", b"old")
-    machines.kill(1)
-    start(machines, (2, 3), ALL)
-    machines.create_bucket(2, "docs")
-    machines.put(2, "docs/new", b"new")
-    machines.kill(2)
-    machines.restore(4, machines.snapshot(3))
-    members = (1, 2, 4)
-    machines.start(4, "n3", members)
-    start(machines, (2,), members)
-    machines.start(1, seeds=members)
-    machines.await_health(members)
-    machines.world.run_for(15)
-    assert [machines.get(4, f"docs/{key}").body for key in ("old", "new")] == [b"old", b"new"]

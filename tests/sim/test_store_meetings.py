@@ -5,8 +5,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from dynamo.config.schema import BootstrapConfig
-from dynamo.kernel.model.store_meeting import EARLY_S
+from dynamo.kernel.model.store_precedence import JOINING_S
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.world.world import World
 from tests.sim.separate_stores import (
@@ -17,6 +16,7 @@ from tests.sim.separate_stores import (
     digest_of,
     find_collision,
     is_ready,
+    list_codes,
     make_fleet,
     make_stores,
     node,
@@ -25,6 +25,7 @@ from tests.sim.separate_stores import (
     start,
 )
 from tests.sim.test_cluster_merge import call
+from tests.sim.test_stand_ins import run_dynamo
 from tests.support.machine_fleet import MachineFleet
 
 long = pytest.mark.long
@@ -98,6 +99,7 @@ def test_two_nodes_that_start_together_both_wait_until_one_is_emptied():
     machines.world.run_for(30)
     assert not is_ready(machines, 1)
     assert not is_ready(machines, TRIAL)
+    assert "seed_vetoed" not in list_codes(machines, 1)
     machines.restore(TRIAL, None)
     machines.start(TRIAL)
     machines.await_health((1, TRIAL))
@@ -123,12 +125,10 @@ def test_a_refusal_ends_when_the_cluster_that_has_refused_is_emptied(is_restarte
     start(machines, (1,), ())
     machines.put(1, "docs/real", b"real")
     machines.kill(1)
-    start(machines, (2, 3), ALL)
+    start(machines, (2, 3), (2, 3))
     configure(machines, 2, cors="[]")
-    machines.kill(2, 3)
     for host in machines.world.hosts.values():
-        host.wall_clock.jump(EARLY_S)
-    start(machines, (2, 3), ALL)
+        host.wall_clock.jump(600)
     machines.start(1, seeds=ALL)
     await_refusal(machines, 1)
     facts = find_collision(machines, 1)["means"]
@@ -138,7 +138,9 @@ def test_a_refusal_ends_when_the_cluster_that_has_refused_is_emptied(is_restarte
         machines.kill(1)
     for machine in (2, 3):
         machines.restore(machine, None)
-    start(machines, (2, 3), ALL)
+    for machine in (2, 3):
+        machines.start(machine, seeds=ALL)
+    machines.world.run_for(15)
     if is_restarted:
         machines.start(1)
     machines.await_health(ALL)
@@ -172,27 +174,6 @@ def test_a_used_cluster_that_starts_does_not_stop_a_single_node_that_serves(real
     await_refusal(machines, *ALL)
     machines.world.run_for(10)
     assert [is_ready(machines, machine) for machine in ALL] == [True, False, False]
-
-
-@long
-@pytest.mark.parametrize("change", ["seeds", "clock"])
-def test_a_new_store_yields_after_a_restart(change):
-    machines = make_stores()
-    machines.kill(1)
-    machines.start(2, seeds=ALL)
-    start(machines, (3,), (1, 2))
-    machines.put(3, "docs/early", b"early")
-    machines.world.run_for(2)
-    machines.kill(2, 3)
-    clock = machines.world.hosts["n3"].wall_clock
-    if change == "clock":
-        clock.jump(-3600)
-    machines.start(3, seeds=ALL if change == "seeds" else None)
-    machines.start(1)
-    if change == "clock":  # Until it is corrected, the store may have any age.
-        await_refusal(machines, 1)
-        clock.jump(3600)
-    machines.wait_until(lambda: "cors" in settings_of(machines, 3), "No merge")
 
 
 @long
@@ -336,23 +317,6 @@ def test_a_namesake_with_files_replaces_a_member_that_is_down_only_with_consent(
     assert [machines.get(3, f"docs/{key}").body for key in ("real", "new")] == [b"real", b"new"]
 
 
-@long
-@pytest.mark.parametrize("key", [{}, {"key_id": "demo", "key_secret": "trial-secret"}], ids=len)
-def test_a_new_cluster_does_not_yield_to_a_seed_without_its_bootstrap_key(key):
-    machines = make_fleet()
-    host = machines.world.hosts["n4"]
-    host.config = replace(host.config, bootstrap=BootstrapConfig(buckets=("docs",), **key))
-    start(machines, (TRIAL,), ())
-    machines.put(TRIAL, "docs/file", b"trial")
-    machines.kill(TRIAL)
-    start(machines, (2, 3), (2, 3, TRIAL))
-    machines.put(2, "docs/file", b"real")
-    configure(machines, 2, cors="[]")
-    machines.start(TRIAL)
-    await_refusal(machines, 2, TRIAL)
-    assert machines.get(2, "docs/file").body == b"real"
-
-
 def test_consent_is_refused_if_it_would_displace_a_node_of_the_same_name():
     machines = make_fleet(2)
     for machine in (1, 2):
@@ -378,14 +342,75 @@ def test_the_rules_of_a_newcomer_do_not_reach_a_bucket_that_is_still_empty():
     assert "public" not in settings_of(machines, 1)
 
 
-def test_stores_with_nothing_in_common_merge():
+def test_stores_with_nothing_in_common_merge_only_with_consent():
     machines = make_fleet(2, bootstrap=False)
     for machine in (1, 2):
         start(machines, (machine,), ())
         machines.create_bucket(machine, f"b{machine}", max_bytes=10**6)
         machines.put(machine, f"b{machine}/file", b"text")
+    digests = [digest_of(machines, machine) for machine in (1, 2)]
     machines.kill(2)
     machines.start(2, seeds=(1,))
+    await_refusal(machines, 1, 2)
+    machines.world.run_for(15)
+    assert "They share no name" in find_collision(machines, 1)["says"]
+    assert "They share no name" in call(machines, 2, "GET", "/v1/cluster/merge")["collisions"]
+    assert [digest_of(machines, machine) for machine in (1, 2)] == digests
+    assert [machines.get(3 - m, f"b{m}/file").status for m in (1, 2)] == [503, 404]
+    call(machines, 1, "POST", "/v1/cluster/merge", {"keep": "n1"})
     machines.await_health((1, 2))
     machines.world.run_for(5)
     assert [machines.get(3 - m, f"b{m}/file").status for m in (1, 2)] == [200, 200]
+    assert machines.view(1).identity.buckets.get("b2").properties.max_bytes == 10**6
+
+
+@pytest.mark.parametrize("joiner", [1, pytest.param(TRIAL, marks=long)], ids=["used", "blank"])
+@pytest.mark.parametrize("is_blank_older", [True, pytest.param(False, marks=long)])
+def test_a_blank_store_yields_whichever_side_joins_the_other(is_blank_older, joiner):
+    machines = make_fleet()
+    for machine in (TRIAL, 1) if is_blank_older else (1, TRIAL):
+        start(machines, (machine,), ())
+    machines.put(1, "docs/file", b"real")
+    machines.kill(joiner)
+    machines.start(joiner, seeds=(1 + TRIAL - joiner,))
+    machines.await_health((1, TRIAL))
+    machines.world.run_for(5)
+    assert machines.get(TRIAL, "docs/file").body == b"real"
+    assert node(machines, TRIAL).features.access.keys.secrets_of("root", 0)[0] == "root-secret"
+
+
+def test_a_newcomer_that_waits_does_not_keep_the_cluster_from_being_healthy():
+    machines = make_stores()
+    machines.start(TRIAL, seeds=(1,))
+    await_refusal(machines, 1, TRIAL)
+    assert not any("seed_vetoed" in list_codes(machines, machine) for machine in (1, TRIAL))
+    assert run_dynamo(machines, 1, "wait --timeout 5s").exit_code == 0
+
+
+@pytest.mark.parametrize(
+    "cause", ["old seeds", pytest.param("a cluster has a lone seed", marks=long)]
+)
+def test_no_node_is_called_healthy_while_both_stores_serve(cause):
+    if cause == "old seeds":
+        real = (1,)
+        machines = make_stores()
+        machines.kill(1)
+        start(machines, real, (TRIAL,))
+        machines.world.run_for(JOINING_S)
+    else:
+        real = ALL
+        machines = make_stores()
+        start(machines, (2, 3), (1, TRIAL))
+        machines.await_health(ALL)
+    start(machines, (TRIAL,), ())
+    members = (*real, TRIAL)
+    await_refusal(machines, real[-1], TRIAL)
+    assert "seed_vetoed" in list_codes(machines, TRIAL)
+    for machine in members:
+        assert is_ready(machines, machine)
+        result = run_dynamo(machines, machine, "wait --timeout 5s")
+        assert (result.exit_code, "serves beside another store" in result.output) == (1, True)
+    call(machines, TRIAL, "POST", "/v1/cluster/merge", {"keep": "n1"})
+    machines.await_health(members)
+    assert run_dynamo(machines, 1, "wait").exit_code == 0
+    assert not any("seed_vetoed" in list_codes(machines, machine) for machine in members)
