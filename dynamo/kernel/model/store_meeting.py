@@ -52,6 +52,9 @@ REPLACEMENT_S = 7 * 86_400.0
 Otherwise a real cluster on the wiped machines of a trial would yield to its forgotten ones.
 """
 
+NAMESAKE_S = 600.0
+"""The age up to which a store at new addresses can pass for the members whose names it has."""
+
 
 @attrs.frozen
 class Store:
@@ -102,7 +105,9 @@ def judge_meeting(first: Store, second: Store, kept_lineage: int = 0) -> Merge |
         kept, other = (senior, junior) if senior.table.lineage == kept_lineage else (junior, senior)
         return Merge(kept.table, other.table, Terms.CONSENT)
     if _has_returned_empty(junior, senior):
-        return Merge(senior.table, junior.table, Terms.REPLACEMENT)
+        return Merge(
+            senior.table, junior.table, Terms.REPLACEMENT, not junior.hosts <= senior.hosts
+        )
     is_senior_newcomer = senior.is_joining and not junior.is_joining
     pairs = [(junior, senior), (senior, junior)]
     for store, other in reversed(pairs) if is_senior_newcomer else pairs:
@@ -121,9 +126,16 @@ def _doubt_usage(store: Store) -> Store:
 def _has_returned_empty(junior: Store, senior: Store) -> bool:
     """Return True if all hosts of the younger store are members of the other, which is running."""
     # A store that forms in place of another has its configuration.
-    if junior.has_other_secret or not (junior.hosts and junior.hosts <= senior.hosts):
+    if junior.has_other_secret or not junior.hosts:
         return False
-    if not 0 <= junior.age_s <= max(REPLACEMENT_S, senior.age_s - junior.age_s):
+    age_max_s = max(REPLACEMENT_S, senior.age_s - junior.age_s)
+    if not junior.hosts <= senior.hosts:
+        # Trials reuse names. But a cluster whose only seed is replaced by a new machine is
+        # restarted with that seed, and would stop for its store as if it had come to join it.
+        if not (senior.has_seed and has_names_of_down_members(junior, senior)):
+            return False
+        age_max_s = NAMESAKE_S
+    if not 0 <= junior.age_s <= age_max_s:
         return False
     votes = 2 * len(senior.live_names - junior.names)
     # Two nodes have no majority while one is replaced. Half of the members are enough if they have

@@ -120,6 +120,8 @@ class Merge(NamedTuple):
     established: ClusterTable
     interim: ClusterTable
     terms: Terms = Terms.UNION
+    is_doubtful: bool = False
+    """True if the interim cluster may be a trial, whatever the terms."""
 
 
 def have_merged(first: ClusterTable, second: ClusterTable) -> bool:
@@ -239,7 +241,7 @@ class TableMergePlan(NamedTuple):
 
 def plan_table_merge(merge: Merge, now_ms: int, default_n: int) -> TableMergePlan:
     """Return the updates after which the tables can merge state by state."""
-    established, interim, terms = merge
+    established, interim, terms, _ = merge
     names = sorted(established.states.keys() & interim.states.keys())
     pairs = [(established.states[name], interim.states[name]) for name in names]
     states = (*established.states.values(), *interim.states.values())
@@ -341,7 +343,7 @@ def _make_entry(name: str, stamp: int, content: bytes = b"") -> Bucket:
 
 def _make_records(merge: Merge, stamp: int) -> Iterator[Bucket]:
     """List the interim states, those of shared names first. Only these get further pages."""
-    established, interim, terms = merge
+    established, interim, terms, _ = merge
     names = sorted(interim.states, key=lambda name: (name not in established.states, name))
     shared_count = len(interim.states.keys() & established.states.keys())
     record_name = f"{MERGE_PREFIX}{established.lineage}/{interim.lineage}"
@@ -375,7 +377,7 @@ def _decode_records(records: Sequence[Bucket]) -> tuple[int, Terms, frozenset[by
 
 def _distrusts_interim(merge: Merge) -> bool:
     """Return True if no credential that only the interim cluster has may reach all buckets."""
-    return merge.terms in (Terms.BLANK, Terms.CONSENT) and any(
+    return (merge.is_doubtful or merge.terms in (Terms.BLANK, Terms.CONSENT)) and any(
         name == ADMIN or name.startswith(ACCESS_KEY_PREFIX) for name in merge.established.states
     )
 
@@ -412,7 +414,7 @@ def _adjust_permissions(
 
     Those of an interim bucket that gets a new id follow it.
     """
-    established, interim, terms = merge
+    established, interim, terms, _ = merge
     distrusts_interim = _distrusts_interim(merge)
     established_ids: set[bytes] = set()
     new_ids = {}

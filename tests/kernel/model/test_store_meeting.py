@@ -28,6 +28,7 @@ from dynamo.kernel.model.store_contents import (
     list_dropped,
 )
 from dynamo.kernel.model.store_meeting import (
+    NAMESAKE_S,
     REPLACEMENT_S,
     Refusal,
     Store,
@@ -185,19 +186,29 @@ def test_a_store_may_have_the_names_of_members_that_are_down(names, live_names, 
     assert has_names_of_down_members(other, real_store(**nodes("abc", live_names))) == are_down
 
 
-@pytest.mark.parametrize("has_files", [False, True])
-@pytest.mark.parametrize("is_seed", [False, True])
-def test_a_used_trial_does_not_pass_for_a_member_of_its_name(has_files, is_seed):
-    real = real_store(has_seed=is_seed, **nodes("abc", "bc"))
-    other = make_store(OTHER, first_start(INTERIM_MS), has_files, **nodes("a", moved="a"))
-    assert judge(real, other) == (None if has_files else (REAL, Terms.BLANK))
+@pytest.mark.parametrize(
+    ("is_seed", "age_s", "live_names", "yields"),
+    [
+        (True, NAMESAKE_S, "bc", True),
+        (True, NAMESAKE_S + 1, "bc", False),
+        (False, 0, "bc", False),
+        (True, 0, "b", False),
+        (True, 0, "abc", False),
+    ],
+)
+def test_a_new_machine_passes_for_a_member_only_as_the_new_seed_of_a_running_majority(
+    is_seed, age_s, live_names, yields
+):
+    real = real_store(has_seed=is_seed, **nodes("abc", live_names))
+    other = make_store(OTHER, first_start(INTERIM_MS), age_s=age_s, **nodes("a", moved="a"))
+    assert judge(real, other) == ((REAL, Terms.REPLACEMENT) if yields else None)
 
 
 def test_a_wide_key_of_a_replacement_stays_only_at_the_old_address():
-    real = real_store(**nodes("abc", "bc"))
+    real = real_store(has_seed=True, **nodes("abc", "bc"))
     states = [entry(APP, INTERIM_MS, RESTRICTED_KEY)]
     assert store_merge(real, make_store(OTHER, states, **nodes("a")))[APP].exists
-    assert judge(real, make_store(OTHER, states, **nodes("a", moved="a"))) is None
+    assert store_merge(real, make_store(OTHER, states, **nodes("a", moved="a")))[APP].deleted
 
 
 def test_a_blank_cluster_yields_to_the_namesake_of_a_member_as_in_earlier_releases():
