@@ -5,9 +5,9 @@ A host name stands for all its IPv4 and IPv6 addresses, so one DNS name can list
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred
@@ -20,8 +20,13 @@ from dynamo.runtime.repeater import Repeater
 ADDRESSES_MAX = 256
 """Maximum number of addresses used per host name."""
 
-OWN_NAME_IP = "127.0.1.1"
-"""The address that Debian and Ubuntu give a machine's own name in /etc/hosts."""
+
+class SeedAnswers(NamedTuple):
+    """Who has answered at a seed."""
+
+    names: frozenset[str]
+    silent_addresses: tuple[str, ...]
+    """Those at which nobody has. A name that does not resolve is its own address."""
 
 
 class SeedListener(Protocol):
@@ -70,24 +75,26 @@ class SeedResolver:
         """The host names for which no lookup has succeeded yet."""
         return [host for (host, _), addresses in self._resolved.items() if not addresses]
 
-    def list_silent(self, unanswered: Set[str], members: Set[str]) -> tuple[str, ...]:
-        """Return the seeds that have not answered, as they are configured.
+    def match_answers(self, answers: Mapping[str, str]) -> dict[str, SeedAnswers]:
+        """Return the answers of each seed as it is configured, from the nodes' names by address.
 
-        `unanswered` are those of `addresses` at which no node has answered, and `members` the
-        advertised addresses of the nodes that have. A node listens in one IP family, so a name
-        needs an answer from all of its IPv4 addresses, or from all of its IPv6 addresses.
+        A node listens in one IP family, so a host name needs an answer at all of its IPv4
+        addresses, or at all of its IPv6 addresses.
         """
-        silent = []
+        seeds = {}
         for seed, resolved in self._resolved.items():
             text = format_address(*seed)
             families: dict[bool, set[str]] = {}
-            for ip, port in resolved:
+            for ip, port in () if text in answers else resolved:
                 families.setdefault(":" in ip, set()).add(format_address(ip, port))
-            missing = [(family & unanswered) - members for family in families.values()]
-            if text not in members and all(missing):
-                details = ", ".join(sorted(min(missing, key=len, default=set()) - {text}))
-                silent.append(f"{text} ({details})" if details else text)
-        return tuple(silent)
+            family = min(
+                families.values(),
+                key=lambda addresses: len(addresses - answers.keys()),
+                default={text},
+            )
+            names = frozenset(answers[address] for address in family & answers.keys())
+            seeds[text] = SeedAnswers(names, tuple(sorted(family - answers.keys())))
+        return seeds
 
     def start(self) -> None:
         """Resolve the host names, now and periodically."""
@@ -114,12 +121,9 @@ class SeedResolver:
         """Drop this machine's addresses in the other IP family from a dual-stack name.
 
         The node does not listen there, so it would wait forever for that seed. Local addresses of
-        its own family stay, except for `OWN_NAME_IP`: they may belong to other nodes on this
-        machine.
+        its own family stay: they may belong to other nodes on this machine.
         """
         own_ip, own_port = self._listen_address
-        if port == own_port and isIPAddress(own_ip) and not own_ip.startswith(("127.", "0.")):
-            ips = [own_ip if ip == OWN_NAME_IP else ip for ip in ips]
         same_family = {ip for ip in ips if (":" in ip) == (":" in own_ip)}
         if port != own_port or not same_family:
             return ips

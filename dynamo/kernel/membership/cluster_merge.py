@@ -46,7 +46,7 @@ n1, n2 and n3 have a versioned bucket `docs`. n1 has no seeds, and gets a new di
    `reconcile_with`, which finds the record and keeps the versioned state.
 5. The three nodes agree on one ring. `docs` is versioned, and has the files of both clusters.
 
-tests/sim/test_stand_ins.py runs this story as "first node with a new disk".
+tests/sim/test_stand_ins.py runs this story.
 """
 
 from __future__ import annotations

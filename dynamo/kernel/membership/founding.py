@@ -6,7 +6,8 @@ missing volumes, and a store of their own would answer 404 for the files that ex
 
 A seed has answered while it is a running member with which a handshake has succeeded. That
 handshake brings its layout, if it has one, and the node then joins instead. For a join, one seed is
-enough.
+enough. A node may not reach itself under the name that it has among the seeds, as behind NAT or
+with a loopback address in /etc/hosts. So its peers tell it which of their seeds it has answered.
 
 The seeds of a seed count too, so each node reports its silent ones in its `hello`. Only a node
 without seeds waits for nobody: its operator has made it the first.
@@ -19,11 +20,12 @@ from __future__ import annotations
 
 import attrs
 
-from dynamo.kernel.gossip.seeds import SeedResolver
+from dynamo.kernel.gossip.seeds import SeedAnswers, SeedResolver
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.peer_table import PeerTable
+from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.text.phrases import format_names
 
 _AWAITS_CLUSTER = (
@@ -68,13 +70,31 @@ class FoundingGuard:
         """Return this node's own seeds that have not answered. None counts once it has a store."""
         if self._has_store:
             return ()
-        members = {
-            name: peer.member.address
-            for name, peer in self._peers.by_name.items()
-            if peer.health.has_handshake
-        }
-        silent = {address for address, name in self._swim.seeds.items() if name not in members}
-        return self._seeds.list_silent(silent, set(members.values()))
+        aliases = {seed for hello in self._list_hellos() for seed in hello.requester_seeds}
+        return tuple(
+            seed if addresses == (seed,) else f"{seed} (at {', '.join(addresses)})"
+            for seed, (_, addresses) in self._match_answers().items()
+            if addresses and seed not in aliases
+        )
+
+    def list_seeds_of(self, name: str) -> tuple[str, ...]:
+        """Return the seeds that lead to one node alone. Only empty nodes need to know."""
+        if self._has_store:
+            return ()
+        answers = SeedAnswers(frozenset([name]), ())
+        return tuple(seed for seed, found in self._match_answers().items() if found == answers)
+
+    def _match_answers(self) -> dict[str, SeedAnswers]:
+        peers = {n: p for n, p in self._peers.by_name.items() if p.health.has_handshake}
+        other_seeds = self._swim.seeds
+        answers = {a: self._peers.name for a in self._seeds.addresses if a not in other_seeds}
+        answers |= {address: name for address, name in other_seeds.items() if name in peers}
+        answers |= {peer.member.address: name for name, peer in peers.items()}
+        return self._seeds.match_answers(answers)
+
+    def _list_hellos(self) -> list[NodeInfo]:
+        peers = self._peers.by_name.values()
+        return [peer.info for peer in peers if peer.info is not None and peer.health.has_handshake]
 
     def describe_wait(self) -> str:
         """Return why this node founds no cluster, or "" if it may, or has met an existing one."""
@@ -110,10 +130,9 @@ class FoundingGuard:
 
     def _find_reported_seeds(self) -> dict[str, set[str]]:
         seeds: dict[str, set[str]] = {}
-        for name, peer in self._peers.by_name.items():
-            if peer.info is not None and peer.health.has_handshake:
-                for seed in peer.info.silent_seeds:
-                    seeds.setdefault(seed, set()).add(host_of(name))
+        for hello in self._list_hellos():
+            for seed in hello.silent_seeds:
+                seeds.setdefault(seed, set()).add(host_of(hello.name))
         return seeds
 
 

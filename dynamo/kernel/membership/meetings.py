@@ -229,7 +229,7 @@ class StoreMeetings:
         return {StanceRead: self._handle_stance_read}
 
     def _handle_stance_read(self, request: StanceRead) -> StanceReply:
-        # Without gossip, this node cannot learn that the caller is its silent seed.
+        # Without gossip, this node cannot learn that the caller is its seed.
         if self._view.is_stopping:
             raise NotReady("This node is stopping.")
         return StanceReply(self._describe_stance(request.lineage))

@@ -421,6 +421,7 @@ class Membership:
             is_merge_unverified=self.readiness.history.is_merge_unverified,
             refused=self.meetings.list_refused(),
             silent_seeds=self.founding.list_silent_seeds(),
+            requester_seeds=self.founding.list_seeds_of(requester),
         )
 
     def handle_exchange(self, body: bytes) -> bytes:

@@ -158,6 +158,9 @@ class NodeInfo(msgspec.Struct, frozen=True):
     silent_seeds: tuple[str, ...] = ()
     """The seeds for which the node waits before it founds a cluster."""
 
+    requester_seeds: tuple[str, ...] = ()
+    """Those of its seeds at which the requesting member has answered, while it has no cluster."""
+
     def has_foreign_files(self, lineage: int) -> bool:
         """Return True if the node may have files that have never reached this cluster's owners."""
         is_foreign = self.standing is not None and self.standing.lineage not in (0, lineage)

@@ -54,7 +54,7 @@ def test_a_node_bootstraps_no_cluster_while_dns_fails_or_names_other_nodes(dns: 
     assert "DNS has returned no address for store.test" in node.view.not_joined_reason()
     dns += IPS.values()
     cluster.pass_time(30)
-    silent = f"store.test:{CLUSTER_PORT} (10.0.0.2:{CLUSTER_PORT}, 10.0.0.3:{CLUSTER_PORT})"
+    silent = f"store.test:{CLUSTER_PORT} (at 10.0.0.2:{CLUSTER_PORT}, 10.0.0.3:{CLUSTER_PORT})"
     assert node.view.not_joined_reason().startswith(f"The seed {silent} has not answered.")
 
 
@@ -73,6 +73,23 @@ def test_a_first_start_waits_for_a_name_that_resolves_late(monkeypatch, last: st
     for node in nodes:
         assert f"The seed {last}.test:{CLUSTER_PORT} has not" in node.view.not_joined_reason()
     records[f"{last}.test"] = late_ips  # No node listens at its IPv6 address.
+    cluster.until(cluster.whole, "one cluster", 3)
+
+
+@pytest.mark.parametrize("own_ips", [[], ["127.0.0.1"]], ids=["unresolved", "loopback"])
+def test_a_node_does_not_wait_for_a_name_at_which_others_reach_it(monkeypatch, own_ips) -> None:
+    def resolve(reactor, host, port, on_complete):
+        ip = IPS[host.partition(".")[0]]
+        on_complete(own_ips if ip == reactor.machine.ip else [ip])
+
+    monkeypatch.setattr("dynamo.kernel.gossip.seeds.resolve_host", resolve)
+    seeds = {"seeds": [f"{name}.test:{CLUSTER_PORT}" for name in IPS]}
+    cluster = GossipCluster()
+    nodes = [cluster.start(name, cluster=seeds) for name in ("n1", "n2")]
+    cluster.pass_time(15)
+    for node in nodes:
+        assert node.view.not_joined_reason().startswith(f"The seed n3.test:{CLUSTER_PORT} (at ")
+    cluster.start("n3", cluster=seeds)
     cluster.until(cluster.whole, "one cluster", 3)
 
 
@@ -104,13 +121,11 @@ def test_a_node_starts_if_its_only_seed_is_another_address_of_itself(dns: list[s
         (("127.0.0.1", 1), "127.0.0.1 127.0.0.2", "127.0.0.1:1 127.0.0.2:1"),
         (("127.0.0.1", 2), "127.0.0.1 ::1", "127.0.0.1:1 [::1]:1"),
         (("127.0.0.1", 1), "::1", "[::1]:1"),
-        (("192.0.2.1", 1), "127.0.1.1", "192.0.2.1:1"),
-        (("192.0.2.1", 2), "127.0.1.1", "127.0.1.1:1"),
-        (("192.0.2.1", 1), "127.0.0.1", "127.0.0.1:1"),
-        (("127.0.0.1", 1), "127.0.1.1", "127.0.1.1:1"),
     ],
 )
-def test_a_node_does_not_wait_for_another_address_of_its_machine(dns, bound, ips, kept) -> None:
+def test_a_node_does_not_wait_for_its_own_address_in_the_other_family(
+    dns, bound, ips, kept
+) -> None:
     cluster = GossipCluster()
     is_local = {"127.0.0.1", "127.0.0.2", "::1"}.__contains__
     seeds = SeedResolver([("store.test", 1)], cluster.clock, Mock(), bound, is_local)

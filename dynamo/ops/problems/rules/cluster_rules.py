@@ -199,7 +199,7 @@ def _not_joined_problem(snapshot: HealthSnapshot) -> Problem:
         "bad" if snapshot.mismatch else "warn",
         snapshot.name,
         snapshot.not_joined_reason,
-        f"{snapshot.name} is not serving clients yet. The other nodes are not affected.",
+        f"{snapshot.name} is not serving clients yet.",
         () if disk.full or disk.faults else _not_joined_remedies(snapshot),
         stops=True,
     )
