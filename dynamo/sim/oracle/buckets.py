@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dynamo.kernel.storage.records import set_aside
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle import causality
 from dynamo.sim.oracle.quiescent import FinalCheckerBase
@@ -14,8 +15,9 @@ class BucketChangeChecker(FinalCheckerBase):
     def check_last_changes(self) -> None:
         """Check the last change of each bucket (I4).
 
-        A created bucket must exist, with all files stored since. A deleted bucket must be absent,
-        unless clients have since stored files in it through partitioned nodes.
+        A created bucket must exist, with all files stored since, or those that went to a deleted
+        predecessor must be set aside. A deleted bucket must be absent, unless clients have since
+        stored files in it through partitioned nodes.
         """
         last_changes: dict[str, BucketChange] = {}
         for bucket, changes in sorted(self.history.changes.items()):
@@ -63,6 +65,15 @@ class BucketChangeChecker(FinalCheckerBase):
             for write in writes
         )
 
+    def _list_stranded_writes(self) -> set[str]:
+        """Return the writes to deleted buckets that a node has set aside."""
+        return {
+            self.registry.describe_write(file.version)
+            for node in self.world.running()
+            for _, file in set_aside.walk_files(self.world.hosts[node].drive.view())
+            if file.purged_name
+        }
+
     def _read_files(self, last_changes: dict[str, BucketChange]) -> None:
         """Read every file that was stored in these buckets after their last change."""
         nodes = self.world.running()
@@ -76,12 +87,13 @@ class BucketChangeChecker(FinalCheckerBase):
             )
         ]
         jobs = [(nodes[index % len(nodes)], file, 1) for index, file in enumerate(files)]
+        stranded_writes = self._list_stranded_writes()
         for read in self.idle_checks.run_reads(jobs):
             changed_at = last_changes[read.bucket].ended_at
             for write in causality.required_writes(self.history.writes_by_file[read.file]):
                 if write.started_at < changed_at or self.registry.losses.excuse_write(write.id):
                     continue
-                if write.id in read.visible_writes:
+                if write.id in read.visible_writes or write.id in stranded_writes:
                     self.record_pass("I4")
                     continue
                 self.record_violation(
