@@ -125,13 +125,25 @@ MUTANTS = (
     ),
     Mutant(
         "isolated-files-forgotten",
-        "Files of nodes that could not know of the new bucket go with the old one.",
+        "Files of nodes that could not know of the deletion miss the recreated bucket.",
         ("I4",),
         (
             Edit(
                 "dynamo.kernel.repair.isolated_files:IsolatedFiles.save",
                 "if not new_record.has_history():",
                 "if True:",
+            ),
+        ),
+    ),
+    Mutant(
+        "stranded-files-forgotten",
+        "Files of nodes that could not know of the new bucket go with the old one.",
+        ("I4",),
+        (
+            Edit(
+                "dynamo.kernel.repair.isolated_files:IsolatedFiles.save",
+                "await self._set_aside_once(bucket_id, key, versions, bucket.name)",
+                "pass",
             ),
         ),
     ),

@@ -32,9 +32,11 @@ from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.wire.message import PeerRequest, Reply
 from dynamo.ops.cluster.roster import require_running
+from dynamo.rest.anonymous_access import AnonymousAccess
 from dynamo.rest.json_body import read_json
 from dynamo.rest.object_response import Binary, stream_body
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.rest.permissions import permissions_of
 
 _MEMBER = documented(str, "A node or process in `/v1/cluster`. By default the one that answers.")
 _LISTING_PARAMETERS: ParameterTypes = {
@@ -55,6 +57,23 @@ _MEMBER_ERRORS = (
 )
 _NO_FILE = ("no_such_file", "The member has no such set-aside file. List its files again.", 404)
 _CHANGED = ("aside_changed", "More files were set aside since the listing. Look at them first.")
+
+
+class _AsideTargetJson(msgspec.Struct):
+    """An existing bucket that has the name of a deleted one, and would receive its files."""
+
+    owner: str | None
+    """The id of the access key that owns it. Null if none does."""
+
+    anonymous_access: AnonymousAccess | None
+    """What clients without a key may do in it. Null if the cluster requires no keys."""
+
+
+class _AsideListingJson(AsidePage, frozen=True):
+    """A page of a member's set-aside files, with the totals of all pages."""
+
+    targets: dict[str, _AsideTargetJson]
+    """By name, the buckets into which a restore puts this page's files with `is_purged`."""
 
 
 class _DiscardJson(msgspec.Struct, forbid_unknown_fields=True):
@@ -103,14 +122,22 @@ class AsideApi:
         "Cluster",
         balancing="repeat",
         query=_LISTING_PARAMETERS,
-        responses={200: AsidePage},
+        responses={200: _AsideListingJson},
         errors=_MEMBER_ERRORS,
     )
     async def list_set_aside(self, request: Request) -> HttpResponse:
-        """List the files that a member has set aside after a rollback of its data directory."""
+        """List the files that a member has set aside, and whose buckets would receive them."""
         query = read_query(request, _LISTING_PARAMETERS)
         op = AsideList(_parse_id(query.get("cursor", "")))
-        return json_response((await self._call_member(query.get("member"), op)).page)
+        page = (await self._call_member(query.get("member"), op)).page
+        names = sorted({file.bucket for file in page.files if file.is_purged})
+        buckets = [state for state in map(self.kernel.storage.buckets.get, names) if state.exists]
+        access = await permissions_of(request).describe_anonymous_access(buckets)
+        targets = {
+            bucket.name: _AsideTargetJson(bucket.properties.owner or None, access.get(bucket.name))
+            for bucket in buckets
+        }
+        return json_response(_AsideListingJson(**msgspec.structs.asdict(page), targets=targets))
 
     @app.route("/v1/aside/files/<file_id>", methods=["GET"])
     @describe(
@@ -163,7 +190,11 @@ class AsideApi:
         errors=_MEMBER_ERRORS,
     )
     async def restore_set_aside(self, request: Request) -> HttpResponse:
-        """Put set-aside files back into their buckets, unless that would replace newer content."""
+        """Put set-aside files back into their buckets, unless that would replace newer content.
+
+        A file with `is_purged` goes into the current bucket of that name, and gets its permissions.
+        Check the `targets` of the listing first.
+        """
         read_query(request, NO_PARAMETERS)
         body = await read_json(request, _AsideRestoreJson)
         file_ids = list(map(_parse_id, body.ids))

@@ -26,7 +26,7 @@ from dynamo.client.failure import EXIT_DENIED, EXIT_USAGE, Failure
 from dynamo.client.node_client import BLOCK_BYTES, NodeAnswer, NodeClient, read_all
 from dynamo.client.paging import paginate
 from dynamo.runtime.paths import exists, has_entries
-from dynamo.text.phrases import escape_control_chars, format_count, render_names, render_size
+from dynamo.text.phrases import escape_control_chars, format_count, render_size
 from dynamo.text.timestamps import timestamp
 
 if TYPE_CHECKING:
@@ -49,7 +49,8 @@ def command() -> None:
     """List, restore, export or discard the files that a node has set aside.
 
     After an eviction or a rollback of its data directory, a node sets files aside if it cannot tell
-    whether they were deleted. Each may be the last copy of a write.
+    whether they were deleted. It also sets aside late writes to a deleted bucket whose name another
+    bucket has taken. Each may be the last copy of a write.
     """
 
 
@@ -86,16 +87,19 @@ def restore(session: Session, name: str, prefix: str, yes: bool) -> None:
     They keep their version ids, times, metadata, locks and encryption. A file is skipped, and stays
     set aside, if its name was written or deleted later. You can repeat the command at any time.
 
+    The files of a deleted bucket go into the current bucket of that name. The command first says
+    who owns that bucket and whether it is public, and asks for confirmation.
+
     The exit status is 0 only if all files were restored or skipped.
     """
     node = _SetAsideFileLister(session, name)
     if buckets := {file["bucket"] for file in node.list_files(prefix) if file["is_purged"]}:
-        confirm(
-            f"These buckets were purged: {escape_control_chars(render_names(sorted(buckets)))}. "
-            "Their files go into the current bucket of the same name, and get its permissions, "
-            "even if it is public. Check it with `dynamo bucket show`. Continue?",
-            yes,
-        )
+        lines = [
+            "Files of deleted buckets go into the current bucket of the same name. They get its "
+            "permissions, and replace older files of the same name.",
+            *(escape_control_chars(node.describe_target(bucket)) for bucket in sorted(buckets)),
+        ]
+        confirm("\n".join(lines) + " Continue?", yes)
     counts = Counter(restored=0, superseded=0, failed=0)
     with ProgressBar(session.timing) as bar:
         for member, files in groupby(node.list_files(prefix), itemgetter("member")):
@@ -187,6 +191,8 @@ class _SetAsideFileLister:
         self.client = session.client()
         self.members = find_processes(self.client.fetch_cluster().json(), name)
         self._outages: dict[str, str] = {}
+        self._targets: Json = {}
+        self._knows_targets = True
 
     def fetch_page(self, member: str, position: dict[str, str]) -> NodeAnswer:
         return self.client.request("GET", "/v1/aside", {"member": member, **position})
@@ -210,9 +216,33 @@ class _SetAsideFileLister:
             with self.record_outage(member):
                 fetch = partial(self.fetch_page, member)
                 for page in paginate(fetch, parameter="cursor", field="cursor"):
-                    for file in page.json()["files"]:
+                    listing = page.json()
+                    self._knows_targets &= "targets" in listing
+                    self._targets |= listing.get("targets", {})
+                    for file in listing["files"]:
                         if f"{file['bucket']}/{file['key']}".startswith(prefix):
                             yield {"member": member, **file}
+
+    def describe_target(self, bucket: str) -> str:
+        """Say whose bucket would receive the listed files of a deleted bucket of this name."""
+        if not self._knows_targets:
+            raise Failure(
+                f"The node that answered cannot say whose bucket {escape_control_chars(bucket)} "
+                "is, so nothing was restored. Upgrade it, or send the command to an upgraded node."
+            )
+        if (target := self._targets.get(bucket)) is None:
+            return f"The bucket {bucket} does not exist. Create it first."
+        owner = f"the access key {target['owner']}" if target["owner"] else "no access key"
+        access = target["anonymous_access"]
+        if access is None:
+            exposure = "It is public, because this cluster requires no keys."
+        elif access["summary"]:
+            exposure = f"It is public. Clients without a key may: {access['summary']}."
+        elif access["file_acls"]:
+            exposure = "It is not public, but the ACL of a file can make that file public."
+        else:
+            exposure = "It is not public."
+        return f"The bucket {bucket} belongs to {owner}. {exposure}"
 
     @contextmanager
     def record_outage(self, member: str) -> Iterator[None]:

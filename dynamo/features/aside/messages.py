@@ -29,7 +29,7 @@ class AsideEntry(msgspec.Struct, frozen=True):
     """Why it cannot be exported, or "" if no reason is known."""
 
     is_purged: bool = False
-    """True if its bucket was purged. A restore puts it into the current bucket of that name."""
+    """True if its bucket was deleted. A restore puts it into the current bucket of that name."""
 
 
 class AsidePage(msgspec.Struct, frozen=True):

@@ -115,15 +115,16 @@ def _undecided_problem(host: str, summary: str) -> Problem:
         "warn",
         host,
         f"{summary} that clients cannot read, and that may exist nowhere else.",
-        "It was evicted, or its data directory was rolled back. Either nothing proves that these "
-        "files were deleted, or the restore may have been meant to undo the deletes. "
-        "They are not replicated, so decide before you remove the node or a "
+        "After an eviction or a rollback of its data directory, nothing proves that these files "
+        "are meant to be deleted. Or clients stored them in a deleted bucket, whose name another "
+        "bucket has taken. They are not replicated, so decide before you remove the node or a "
         f"disk. Only if you know that none is needed, `dynamo aside discard {host}` destroys them.",
         (
             Remedy("List them.", f"dynamo aside list {host}"),
             Remedy(
                 "Put them back, or some with --prefix. This replaces no newer content, but deleted "
-                "files may return. If their bucket is missing, create it first.",
+                "files may return. If their bucket is missing, create it first. If it has been "
+                "replaced, the command says whose bucket receives them, and asks.",
                 f"dynamo aside restore {host}",
             ),
             Remedy("Or save them for inspection.", f"dynamo aside export {host} set-aside-{host}"),

@@ -5,6 +5,10 @@ freeing it, each node copies versions newer than the deletion into the current g
 recreates the bucket if necessary (`dynamo.kernel.repair.isolated_files`). The copies have
 deterministic dots, so duplicates merge.
 
+A bucket that a client has created under the same name is another bucket, with other permissions.
+Nothing moves into it, not even a delete: the versions are set aside (`select_stranded`). Timestamps
+cannot tell such a bucket from a recreated one, so a recreation records the former ids as proof.
+
 Timestamps alone are unreliable, so evidence of the partition is required too: a hint, or a flag
 that the coordinator set because it could not reach a majority (`mark_isolated`). Only flagged
 versions recreate a bucket, because a hint can also come from a write that failed during the
@@ -22,6 +26,7 @@ import msgspec
 
 from dynamo.kernel.model.bucket import GENERATIONS_MAX, Bucket
 from dynamo.kernel.model.documents import join_documents, make_documents, text_of
+from dynamo.kernel.model.formats.settings import RECREATED
 from dynamo.kernel.model.formats.upload_names import parse_upload_key
 from dynamo.kernel.model.formats.versions import has_versions, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import DRIFT_MS_MAX, wall_ms_of
@@ -33,6 +38,9 @@ NOTE = "isolated"
 
 CLOCK_SKEW_MS = 2000
 """Maximum clock skew between members (`dynamo.kernel.membership.cluster_clock`)."""
+
+RECREATED_IDS_MAX = 8
+"""How many of its ids a recreated bucket records. Writes under older ones are set aside."""
 
 
 def mark_isolated(draft: Version) -> Version:
@@ -51,17 +59,66 @@ def has_isolated_write(record: Record) -> bool:
     return any(text_of(version.notes, NOTE) for version in record.versions)
 
 
-def needs_bucket(key: bytes, record: Record, bucket: Bucket, *, now_ms: int) -> bool:
+def recreate(deleted: Bucket) -> Bucket:
+    """Return the deleted bucket in a new generation, with the proof that it is the same bucket.
+
+    It outranks a client's failed creation, which has the same id and could inherit the files.
+    """
+    state = deleted.restore()
+    ids = [state.bucket_id.hex(), *_list_ids(deleted)][:RECREATED_IDS_MAX]
+    properties = state.properties.with_documents(state.stamp, {RECREATED: " ".join(ids)})
+    return state.change(state.stamp, properties)
+
+
+def is_heir(bucket: Bucket, old_id: bytes) -> bool:
+    """Return True if `bucket` is provably the one that had `old_id`, or imports its files."""
+    return old_id.hex() in _list_ids(bucket) or import_cutoff_ms(bucket, old_id) is not None
+
+
+def _list_ids(bucket: Bucket) -> list[str]:
+    """Return a bucket's id and its former ones. An entry copied from another bucket is ignored."""
+    own_ids = [bucket.bucket_id.hex()]
+    ids = bucket.properties.document(RECREATED).split()
+    return ids if ids[:1] == own_ids else own_ids
+
+
+def needs_bucket(old_id: bytes, key: bytes, record: Record, bucket: Bucket, *, now_ms: int) -> bool:
     """Return True if a write from a minority partition requires recreating the deleted bucket."""
     return (
         bucket.deleted
+        and is_heir(bucket, old_id)
         and bucket.generation < GENERATIONS_MAX
         and _is_file(key)
         and any(
             not is_delete_marker(v)
-            for v in _versions_after_deletion(record, bucket, now_ms, missed=False)
+            for v in _versions_after(record, bucket.last_emptied_at_ms, now_ms, missed=False)
         )
     )
+
+
+def select_stranded(
+    old_id: bytes, key: bytes, record: Record, bucket: Bucket, *, now_ms: int, missed: bool
+) -> list[Version]:
+    """Return the versions written under `old_id` after its deletion, if `bucket` is not its heir.
+
+    The time of that deletion is lost once it is purged and a later bucket is deleted too. Then
+    every flagged version counts, because nothing proves that it was deleted with its bucket.
+    """
+    if is_heir(bucket, old_id) or not _is_file(key):
+        return []
+    deleted_ms = _find_deletion_ms(bucket, old_id)
+    flagged = _versions_after(record, deleted_ms or 0, now_ms, missed=False)
+    hinted = _versions_after(record, deleted_ms or bucket.last_emptied_at_ms, now_ms, missed=missed)
+    return [v for v in record.siblings() if v in (*flagged, *hinted) and not is_delete_marker(v)]
+
+
+def _find_deletion_ms(bucket: Bucket, old_id: bytes) -> int | None:
+    """Return the Unix time at which an earlier bucket of this name was deleted, if it is known."""
+    for retained in bucket.retained:
+        if retained.bucket.bucket_id == old_id:
+            return wall_ms_of(retained.stamp)
+    is_predecessor = Bucket(bucket.name, bucket.generation - 1).bucket_id == old_id
+    return wall_ms_of(bucket.since) if is_predecessor else None
 
 
 def carry_to_next_generation(
@@ -72,10 +129,11 @@ def carry_to_next_generation(
     `missed` is True if a hint shows that an owner missed the record. Versions timestamped far
     beyond `now_ms` are ignored. The record is empty if nothing qualifies.
     """
-    if not successor.exists or not _is_file(key):
+    if not (successor.exists and is_heir(successor, old_id) and _is_file(key)):
         return key, EMPTY
     if (cutoff_ms := import_cutoff_ms(successor, old_id)) is None:
-        moved_versions = _versions_after_deletion(record, successor, now_ms, missed=missed)
+        emptied_ms = successor.last_emptied_at_ms
+        moved_versions = _versions_after(record, emptied_ms, now_ms, missed=missed)
     else:
         moved_versions = [v for v in record.versions if wall_ms_of(v.stamp) > cutoff_ms]
         missed = True
@@ -101,17 +159,15 @@ def _is_file(key: bytes) -> bool:
     return not key.startswith(b"\0") and parse_upload_key(key.decode("utf-8", "replace")) is None
 
 
-def _versions_after_deletion(
-    record: Record, bucket: Bucket, now_ms: int, *, missed: bool
-) -> list[Version]:
-    """Return the versions written after the bucket's last deletion.
+def _versions_after(record: Record, deleted_ms: int, now_ms: int, *, missed: bool) -> list[Version]:
+    """Return the versions written after a deletion of their bucket.
 
     A delete must be later by more than the clock skew, or an old one could hide a new file.
     """
     return [
         version
         for version in record.versions
-        if bucket.last_emptied_at_ms + CLOCK_SKEW_MS * version.deleted
+        if deleted_ms + CLOCK_SKEW_MS * version.deleted
         < wall_ms_of(version.stamp)
         <= now_ms + DRIFT_MS_MAX
         and (missed or text_of(version.notes, NOTE))

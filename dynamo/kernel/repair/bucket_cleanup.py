@@ -52,8 +52,8 @@ class PurgedBucketCleaner(Task):
     """Deletes the records of purged buckets, a few hundred per step.
 
     A recreated bucket is a new generation with its own id. Files that belong to it are first moved
-    there (`IsolatedFiles`). If that fails, the old generation goes to the back of the queue.
-    If the purge predates a restore, the files are set aside (`StalePurgeGuard`).
+    there or set aside (`IsolatedFiles`). If that fails, the old generation goes to the back of the
+    queue. If the purge predates a restore, the files are set aside (`StalePurgeGuard`).
     """
 
     name = "reaper"
@@ -122,7 +122,7 @@ class PurgedBucketCleaner(Task):
             self.records, receipt, since_stamp=since_stamp, other_nodes=peers, aside_name=aside_name
         ):
             self.expiry.shortage.reset()
-        else:
+        elif not await self.isolated.forget_stranded(bucket.bucket_id):
             row = SCANNED + bucket.bucket_id
             if self.records.engine.view().get("meta", row) is not None:
                 await self.records.submit(lambda txn, _: txn.delete("meta", row), frees_space=True)

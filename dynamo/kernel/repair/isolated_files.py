@@ -3,12 +3,16 @@
 `dynamo.kernel.model.isolated_writes` selects the files. The check runs when a bucket is deleted,
 before it is freed, and before one of its hints is dropped. The bucket is recreated if necessary.
 
-After a stale purge nothing moves: the successor may be an unrelated bucket, with other permissions.
+Nothing moves into an unrelated bucket of the same name, which has other permissions, nor after a
+stale purge. The files are set aside instead.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
+from hashlib import blake2b
+from itertools import islice
 from typing import Protocol
 
 import attrs
@@ -23,18 +27,25 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.reconciliation import import_cutoff_ms
-from dynamo.kernel.model.record import Record, RecordId
+from dynamo.kernel.model.record import Record, RecordId, Version
 from dynamo.kernel.repair.stale_purges import StalePurgeGuard
 from dynamo.kernel.replica.transfer import FetchChunk, TransferThrottle
+from dynamo.kernel.storage.disk.engine import Transaction, scan_prefix
+from dynamo.kernel.storage.facts import write_fact
 from dynamo.kernel.storage.records import record_rows, row_keys
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.record_rows import RECORDS
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.storage.records.set_aside import keep_versions
+from dynamo.kernel.storage.records.set_aside import keep_versions, read_totals
 from dynamo.kernel.wire.peer_messages import Merge, Read
 from dynamo.log import make_logger
 
 KEYS_AT_ONCE = 256
 """Keys scanned per call of `rescue_batch`."""
+
+STRANDED = b"stranded:"
+"""Prefix of the `meta` rows that name the versions of a retained bucket that were set aside. Its
+records stay and are scanned again, which must not undo the operator's restore or discard."""
 
 log = make_logger()
 
@@ -61,30 +72,47 @@ class IsolatedFiles:
     ) -> None:
         """Copy the versions that belong to the successor of the deleted `bucket_id` to its owners.
 
-        `missed` is True if the record has a hint. Raises `DynamoError` if a live owner rejects it,
-        or if there is no quorum to recreate the bucket.
+        If the name belongs to another bucket now, set them aside. `missed` is True if the record
+        has a hint. Raises `DynamoError` if a live owner rejects it, or if the bucket cannot be
+        recreated yet.
         """
         if bucket_id in self.records.buckets.purged and await self.guard.judge(bucket_id):
             await self._set_aside(bucket_id, key, record)
             return
         bucket = self._current_bucket(bucket_id)
         now_ms = self.clock.wall_ms()
-        is_needed = partial(isolated_writes.needs_bucket, key, record, now_ms=now_ms)
+        is_needed = partial(isolated_writes.needs_bucket, bucket_id, key, record, now_ms=now_ms)
         if is_needed(bucket) and not await self._is_deleted_on_owners(bucket_id, key, record):
             bucket = await self.bucket_changes.restore(bucket.name, is_needed)
             record = self.records.read(bucket_id, key)  # The file may have been deleted meanwhile.
         if bucket.exists and bucket.bucket_id == bucket_id:
             return  # The bucket was undeleted, so the file need not move.
+        if versions := isolated_writes.select_stranded(
+            bucket_id, key, record, bucket, now_ms=now_ms, missed=missed
+        ):
+            await self._set_aside_once(bucket_id, key, versions, bucket.name)
+            return
         new_key, new_record = isolated_writes.carry_to_next_generation(
             bucket_id, key, record, bucket, now_ms=now_ms, missed=missed
         )
         if not new_record.has_history():
             return
-        latest = bucket.properties.conflicts == "latest"
-        merge = Merge(bucket.bucket_id, new_key, new_record, latest)
         source = None
         if self.fragments is not None and any(version.coded for version in record.versions):
             source = self.fragments.chunk_fetcher_for((bucket_id, key))
+        await self._move(bucket_id, bucket, new_key, new_record, pace, source)
+
+    async def _move(
+        self,
+        bucket_id: bytes,
+        bucket: Bucket,
+        new_key: bytes,
+        new_record: Record,
+        pace: TransferThrottle,
+        source: FetchChunk | None,
+    ) -> None:
+        latest = bucket.properties.conflicts == "latest"
+        merge = Merge(bucket.bucket_id, new_key, new_record, latest)
         try:
             await self.gate.move_to_successor(bucket_id, merge, pace, source)
         except MissingChunks as error:
@@ -92,7 +120,7 @@ class IsolatedFiles:
                 raise  # A node that is down may have the chunks.
             log.error(
                 "{key} was stored in bucket {name} after the bucket had been deleted. It cannot be "
-                "moved to the new bucket of that name, and is lost: {why}",
+                "moved to the recreated bucket, and is lost: {why}",
                 key=repr(new_key[:80]),
                 name=repr(bucket.name),
                 why=error,
@@ -104,7 +132,7 @@ class IsolatedFiles:
             return  # The merge was logged once for all files.
         log.info(
             "{key} was stored in bucket {name} by a node that could not know that the bucket had "
-            "been deleted. It is in the new bucket of that name now.",
+            "been deleted. It is in the recreated bucket now.",
             key=repr(new_key[:80]),
             name=repr(bucket.name),
         )
@@ -145,6 +173,44 @@ class IsolatedFiles:
         if not had_successor and self._current_bucket(bucket_id).exists:
             return b""
         return last_key
+
+    async def forget_stranded(self, bucket_id: bytes) -> bool:
+        """Delete some `STRANDED` rows of a freed bucket. Return False if there were none."""
+        scan = scan_prefix(self.records.engine.view(), "meta", STRANDED + bucket_id)
+        rows = [row for row, _ in islice(scan, KEYS_AT_ONCE)]
+
+        def job(txn: Transaction, effects: CommitEffects) -> None:
+            for row in rows:
+                txn.delete("meta", row)
+
+        if rows:
+            await self.records.submit(job, frees_space=True)
+        return bool(rows)
+
+    async def _set_aside_once(
+        self, bucket_id: bytes, key: bytes, versions: Sequence[Version], name: str
+    ) -> None:
+        is_retained = bucket_id in self.records.buckets.retained
+
+        def job(txn: Transaction, effects: CommitEffects) -> bool:
+            old_count = read_totals(txn).files
+            for version in versions:
+                digest = blake2b(key + b"\0" + version.id.encode(), digest_size=16).digest()
+                row = STRANDED + bucket_id + digest
+                if txn.get("meta", row) is None:
+                    keep_versions(txn, RECORDS, bucket_id, key, [version], name)
+                    if is_retained:
+                        write_fact(txn, row, b"")
+            return read_totals(txn).files > old_count
+
+        if await self.records.submit(job, frees_space=True):
+            log.warn(
+                "{key} was stored in bucket {name} by a node that could not know that the bucket "
+                "had been deleted. The name has been given to another bucket since, so the file is "
+                "set aside. `dynamo status` shows how to restore or discard it.",
+                key=repr(key[:80]),
+                name=repr(name),
+            )
 
     async def _set_aside(self, bucket_id: bytes, key: bytes, record: Record) -> None:
         name = self._current_bucket(bucket_id).name

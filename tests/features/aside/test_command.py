@@ -160,5 +160,6 @@ def test_the_files_of_a_purged_bucket_enter_a_new_one_only_with_consent(store, m
     result = store.dynamo("aside", "restore", "n2")
     assert (result.exit_code, store.get("private").status) == (2, 404)
     assert "get its permissions" in result.stderr
+    assert "belongs to no access key. It is public, because this cluster" in result.stderr
     assert store.dynamo("aside", "restore", "n2", "--yes").exit_code == 0
     assert store.get("private").body == b"text"

@@ -15,7 +15,7 @@ from tests.kernel.model.test_isolated_writes import GONE, OLD, move, written
 
 
 def needs_bucket(key: bytes, record: Record, bucket: Bucket = GONE) -> bool:
-    return isolated_writes.needs_bucket(key, record, bucket, now_ms=9000)
+    return isolated_writes.needs_bucket(OLD.bucket_id, key, record, bucket, now_ms=9000)
 
 
 def list_bodies(record: Record) -> list[bytes | None]:
@@ -31,7 +31,8 @@ def test_which_writes_bring_a_bucket_back() -> None:
     assert needs_bucket(b"\xff", written(9000 + DRIFT_MS_MAX))
     assert not needs_bucket(b"k", written(9001 + DRIFT_MS_MAX))
     assert not needs_bucket(b"\0internal", written(6000))
-    assert not needs_bucket(b"k", written(6000), replace(GONE, generation=GENERATIONS_MAX))
+    used_up = replace(GONE, generation=GENERATIONS_MAX, data_generation=1)
+    assert not needs_bucket(b"k", written(6000), used_up)
 
 
 @pytest.mark.parametrize(("delay_ms", "bodies"), [(0, []), (1, [b"x"])])

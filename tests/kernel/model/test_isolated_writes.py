@@ -16,7 +16,7 @@ from dynamo.kernel.model.record import Record, make_draft
 
 OLD = Bucket("b").create(1, 1000, BucketProperties())
 GONE = OLD.delete(5000 << LOGICAL_BITS)
-NEW = GONE.create(5001 << LOGICAL_BITS, 5001, BucketProperties())
+NEW = isolated_writes.recreate(GONE)
 VERSIONED = BucketProperties(documents=make_documents({VERSIONING: "Enabled"}))
 
 
@@ -56,7 +56,7 @@ def test_bucket_is_recreated_only_for_a_write_after_its_deletion() -> None:
     """A hint alone may also come from a write that failed because the bucket was deleted."""
 
     def needed(record: Record, bucket: Bucket = GONE, key: bytes = b"k") -> bool:
-        return isolated_writes.needs_bucket(key, record, bucket, now_ms=9000)
+        return isolated_writes.needs_bucket(OLD.bucket_id, key, record, bucket, now_ms=9000)
 
     assert needed(written(6000))
     assert not needed(written(4000))
@@ -66,12 +66,6 @@ def test_bucket_is_recreated_only_for_a_write_after_its_deletion() -> None:
     assert not needed(written(6000), key=marker_key("k", "0" * 12 + "u").encode())
     deleted = isolated_writes.mark_isolated(make_delete_marker(b"w"))
     assert not needed(Record().put(deleted, actor="n1", stamp=6000 << LOGICAL_BITS))
-
-
-def test_a_file_from_between_the_deletion_and_the_next_creation_moves_too() -> None:
-    again = GONE.create(7000 << LOGICAL_BITS, 7000, BucketProperties())
-    assert len(move(written(6000), again)[1].versions) == 1
-    assert move(written(4000), again)[1].versions == ()
 
 
 def test_write_missed_by_an_owner_needs_no_marker() -> None:
@@ -95,13 +89,15 @@ def test_concurrent_versions_move_together() -> None:
     """A bucket that keeps only the latest version gets that one."""
     both = written(6000).merge(written(7000, actor="n2", body=b"y"))
     assert len(move(both)[1].versions) == 2
-    latest = GONE.create(5001 << LOGICAL_BITS, 5001, BucketProperties(conflicts="latest"))
+    latest = isolated_writes.recreate(
+        replace(GONE, properties=BucketProperties(conflicts="latest"))
+    )
     assert [version.body for version in move(both, latest)[1].versions] == [b"y"]
 
 
 def test_version_id_is_kept_only_in_a_versioned_bucket() -> None:
     companion = b"k\0#" + b"0" * 24
-    versioned = GONE.create(5001 << LOGICAL_BITS, 5001, VERSIONED)
+    versioned = isolated_writes.recreate(replace(GONE, properties=VERSIONED))
     assert move(written(6000), versioned, companion)[0] == companion
     assert move(written(6000), NEW, companion)[0] == b"k"
     deleted = isolated_writes.mark_isolated(make_delete_marker(b"w"))
@@ -158,7 +154,7 @@ def test_a_copy_does_not_rely_on_the_fragments_of_the_old_bucket(key: bytes) -> 
 def test_a_delete_marker_among_the_siblings_does_not_keep_a_bucket_deleted() -> None:
     marker = isolated_writes.mark_isolated(make_delete_marker(b"w"))
     record = written(6000).put(marker, actor="n2", stamp=7000 << LOGICAL_BITS, context={})
-    assert isolated_writes.needs_bucket(b"k", record, GONE, now_ms=9000)
+    assert isolated_writes.needs_bucket(OLD.bucket_id, b"k", record, GONE, now_ms=9000)
 
 
 def test_one_isolated_sibling_makes_a_record_a_candidate() -> None:

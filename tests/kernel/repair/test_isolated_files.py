@@ -44,7 +44,7 @@ def link(cluster: TestCluster, here: Iterable[str], there: Iterable[str], *, up:
 
 
 def made_again(**more: Any) -> TestCluster:
-    """Return a cluster whose nodes `ALONE` are cut off while the others make the bucket again."""
+    """Return a cluster whose nodes `ALONE` are cut off while the others recreate the bucket."""
     cluster = TestCluster(7, **more)
     link(cluster, ALONE, OTHERS, up=False)
     make_again(cluster)
@@ -54,7 +54,12 @@ def made_again(**more: Any) -> TestCluster:
 
 def make_again(cluster: TestCluster) -> None:
     delete(cluster)
-    cluster.run(cluster.nodes["n2"].coordinator.create_bucket("b", BucketProperties()))
+    recreate(cluster)
+
+
+def recreate(cluster: TestCluster, name: str = "b") -> None:
+    """Bring a deleted bucket back, as for the isolated writes of yet another node."""
+    cluster.run(cluster.nodes["n2"].coordinator.buckets.restore(name, lambda _: True))
 
 
 def delete(cluster: TestCluster) -> None:
@@ -344,7 +349,7 @@ def test_a_delete_from_before_does_not_hide_a_file_in_the_new_bucket(missed: boo
     stamp = ahead.records.read(old.bucket_id, key.encode()).newest_stamp()
     coordinator = cluster.nodes[here].coordinator
     cluster.run(coordinator.delete_bucket("b"))
-    cluster.run(coordinator.create_bucket("b", BucketProperties(conflicts="latest")))
+    cluster.run(coordinator.buckets.restore("b", lambda _: True))
     cluster.put(here, key, b"new")
     assert wall_ms_of(stamp) > cluster.nodes[here].buckets.get("b").last_emptied_at_ms + 500
     assert bool(cluster.hints()) is missed
@@ -393,6 +398,8 @@ def test_a_file_that_was_deleted_in_the_new_bucket_does_not_come_back(purges: bo
 @HINTS_FIRST
 def test_the_newest_version_counts_if_the_new_bucket_has_no_versioning(hints_first: bool) -> None:
     cluster = made_again(documents=make_documents({VERSIONING: "Enabled"}))
+    changes = cluster.nodes["n2"].coordinator.buckets
+    cluster.run(changes.change_documents("b", lambda _: {VERSIONING: ""}))
     for body in (b"one", b"two"):
         cluster.put("n1", "k", body)
         cluster.pass_time(1)
@@ -455,7 +462,7 @@ def with_late_files(keys: Iterable[bytes], *buckets: str) -> TestCluster:
         cluster.pass_time(1)
         cluster.cut("n1")
         cluster.run(coordinator.delete_bucket(name))
-        cluster.run(coordinator.create_bucket(name, BucketProperties()))
+        recreate(cluster, name)
         cluster.pass_time(1)
         old_id = node.buckets.get(name).bucket_id
         for key in keys:

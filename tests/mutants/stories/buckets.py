@@ -78,8 +78,7 @@ def a_node_writes_before_it_hears_that_the_bucket_was_made_again(s, a, b, c):
     expect((s.write(c, "x"), s.read(a)), (503, []), (200, ["x"]))
 
 
-@shows("deleted-bucket-not-restored", size=3)
-def a_node_that_is_cut_off_writes_after_the_deletion(s, a, b, c, *, then=lambda: None):
+def write_after_the_deletion(s, a, b, c, *, then=lambda: None):
     s.cut(c)
     s.until(lambda: not any(s.view(c).is_healthy(n) or s.view(c).is_suspected(n) for n in (a, b)))
     s.delete_bucket(a)
@@ -89,12 +88,18 @@ def a_node_that_is_cut_off_writes_after_the_deletion(s, a, b, c, *, then=lambda:
     s.heal()
     s.resume_tasks("handoff")
     s.run(30)
+
+
+@shows("deleted-bucket-not-restored", "isolated-files-forgotten", size=3)
+def a_node_that_is_cut_off_writes_after_the_deletion(s, a, b, c):
+    write_after_the_deletion(s, a, b, c)
     expect(s.read(a), ["x"])
 
 
-@shows("isolated-files-forgotten", size=3)
+@shows("stranded-files-forgotten", size=3)
 def the_others_make_the_bucket_again_meanwhile(s, a, b, c):
-    a_node_that_is_cut_off_writes_after_the_deletion(s, a, b, c, then=lambda: s.change_bucket(a))
+    write_after_the_deletion(s, a, b, c, then=lambda: s.change_bucket(a))
+    expect((s.read(a), s.ask("/v1/aside", at=c)["count"]), ([], 1))
 
 
 @shows("pause-unnoticed", size=3)

@@ -35,7 +35,7 @@ from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.coordinator.requests import Attempt, never_disconnects, reject_replaced_retry
 from dynamo.kernel.events import Notify, bucket_deleted, bucket_made, bucket_purged
 from dynamo.kernel.interfaces import ClusterView
-from dynamo.kernel.model import retention
+from dynamo.kernel.model import isolated_writes, retention
 from dynamo.kernel.model.bucket import (
     CLOSING,
     GENERATIONS_MAX,
@@ -379,12 +379,19 @@ class BucketCoordinator:
         return None if is_taken(decided_state) else new_state.with_vote(decided_state.vote)
 
     async def restore(self, name: str, is_needed: Callable[[Bucket], bool]) -> Bucket:
-        """Recreate a deleted bucket if `is_needed(state)`, and return its current state."""
+        """Recreate a deleted bucket if `is_needed(state)`, and return its current state.
+
+        Raises `NotReady` while a client creates a bucket of that name, which gets the same id.
+        """
         deadline = self.make_deadline()
         bucket = await self.register.read_latest(name, deadline)
         if bucket.exists or not is_needed(bucket):
             return bucket
-        restored_bucket = bucket.restore()
+        restored_bucket = isolated_writes.recreate(bucket)
+        # All nodes derive the same state, so they share one claim.
+        claim = BucketClaim(name, restored_bucket.generation, "recreation")
+        if await self.ballots.claim(name, claim) is None:
+            raise NotReady(f"Another request is creating the bucket {name!r}.")
         await self._copy_permissions(bucket.bucket_id, restored_bucket.bucket_id)
         if await self._publish_creation(bucket, restored_bucket, deadline) is None:
             return await self.register.read_latest(name, deadline)

@@ -18,6 +18,10 @@ from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
 IMPORTS = "imports"
 """The configuration entry that lists the former bucket ids whose files belong to this bucket."""
 
+RECREATED = "recreated"
+"""The configuration entry with the ids of a bucket that was recreated for isolated writes: its own,
+and then its former ones, in hex and separated by spaces."""
+
 CONFLICT = "merge-conflict"
 """The configuration entry that records in which settings two merged buckets differed."""
 
@@ -25,7 +29,7 @@ SNAPSHOT = "restored-snapshot"
 """The configuration entry with the time of the newest snapshot that a bucket has received whole."""
 
 BOOKKEEPING = (
-    *(CLOSING, DELETION, IMPORTS, CONFLICT, SNAPSHOT, MIGRATION_RUN, MIGRATION_STATE),
+    *(CLOSING, DELETION, IMPORTS, RECREATED, CONFLICT, SNAPSHOT, MIGRATION_RUN, MIGRATION_STATE),
     *("listened", "restored", "restoring"),
 )
 """The entries that are no settings, because the cluster writes them for itself."""

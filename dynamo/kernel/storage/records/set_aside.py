@@ -1,4 +1,4 @@
-"""Table `aside`: the versions that only a rolled-back node had. Only an operator removes them.
+"""Table `aside`: versions that a node may neither serve nor free. Only an operator removes them.
 
 The first byte of a row key gives its kind:
 
@@ -67,7 +67,7 @@ class SetAsideFile(msgspec.Struct, frozen=True, array_like=True):
     """True if the body was corrupt, or the record. Then `version.body` has the record's bytes."""
 
     purged_name: str = ""
-    """If a stale purge has taken its bucket, the name under which that can be created again."""
+    """The name of its deleted bucket, if a restore is to use the current bucket of that name."""
 
 
 class SetAsideTotals(msgspec.Struct, frozen=True, array_like=True):
