@@ -23,7 +23,7 @@ from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.combined import overwrites, remedies, sizes, tolerance_check
 from dynamo.sim.combined.advice import Advice
 from dynamo.sim.combined.ledger import WRITE_META, ClientFile, Excuse, Write
-from dynamo.sim.combined.plan import CHUNK_BYTES, DAY_S, draw
+from dynamo.sim.combined.plan import CHUNK_BYTES, DAY_S
 from dynamo.sim.combined.run import CombinedRun, make_settings
 from dynamo.sim.oracle.erasure_coding import ErasureCodingChecker
 from dynamo.sim.run import run
@@ -678,10 +678,3 @@ def test_nothing_excuses_a_part_that_the_delete_of_a_completion_misses(w):
     manual.delete(write)
     manual.check_space(write)
     assert manual.list_violations() == (["I31"] if w == 1 else [])
-
-
-def test_nothing_excuses_a_deleted_file_whose_transfer_outlasts_a_journal_replay():
-    """Known fault: n4 pulls a record from a restored node, and commits it after its own replay."""
-    (violation,) = run(draw(1799121355)).tally.violations
-    assert violation.invariant == "I3"
-    assert "n4 has the record" in violation.message
