@@ -51,6 +51,11 @@ AWAITS_LAYOUT = (
     "permanently lost, restart the outdated one."
 )
 
+AWAITS_TRANSFERS = (
+    "It waits for the end of file transfers that began earlier, because they may carry deleted "
+    "files. If that takes too long, restart the outdated node."
+)
+
 _DECISIONS = {KEEP_RECORDS: RecordVerdict.UNVERIFIED, SET_ASIDE_RECORDS: RecordVerdict.SET_ASIDE}
 
 log = make_logger()
@@ -97,11 +102,16 @@ class OutdatedNodeRecovery:
             view.gossip.swim.joined and view.readiness.has_started
         ) or not view.peers.all_running(lambda peer: peer.handshake_attempted):
             return POLL_S
-        if view.readiness.outdated_detail == AWAITS_LAYOUT:
+        if view.readiness.outdated_detail in (AWAITS_LAYOUT, AWAITS_TRANSFERS):
             view.readiness.outdated_detail = ""
         if self._awaits_layout():
             if self._witnesses.is_member_down():
                 view.readiness.outdated_detail = AWAITS_LAYOUT
+            return POLL_S
+        # A record that a transfer holds in memory would escape the replay. No new transfer starts.
+        in_flight = view.identity.records.in_flight
+        if not in_flight.has_passed(in_flight.advance_epoch()):
+            view.readiness.outdated_detail = AWAITS_TRANSFERS
             return POLL_S
         try:
             await self._review_if_due()
