@@ -14,7 +14,11 @@ MEMBERSHIP = "dynamo.kernel.membership"
 CODED = PlannedBucket("coded", 2, "2+1", is_strict=False)
 
 JUDGE = "dynamo.kernel.model.store_meeting:judge_meeting"
-MERGE_BY_AGE = "return Merge(senior.table, junior.table)"
+MERGE_UNASKED = Edit(
+    JUDGE,
+    "Refusal(list_collisions(senior.table.states, junior.table.states))",
+    "Merge(senior.table, junior.table)",
+)
 OLDER_SETTINGS_WIN = (Edit(JUDGE, "senior.table.lineage == kept_lineage", "True"),)
 COLLECTOR = "dynamo.features.erasure_coding.garbage_collection:FragmentCollector"
 REMEMBER_DELETE = "self.reminders[content] = vars(self)[content] = None"
@@ -43,7 +47,7 @@ SCRIPTS = {
         "colliding-stores-merge-unasked",
         "A trial machine merges without consent, although it has buckets of the same names.",
         ("I35",),
-        (Edit(JUDGE, "verdict = _judge_unasked(senior, junior)", MERGE_BY_AGE),),
+        (MERGE_UNASKED,),
     ): _join_trial_machine(),
     Mutant(
         "trial-rule-expires-files",

@@ -61,6 +61,8 @@ FOUND_BUGS = (
     1799300474,  # A stand-in brought a trial machine into the cluster unasked.
     1799300535,  # Restored nodes waited for a layout that no member had.
     1799400092,  # Stores stayed apart after missing volumes and a replaced machine.
+    1799600031,  # New nodes founded a store at the address of another cluster.
+    1799600061,  # The advice to merge kept the former address of a node.
 )
 
 LONG = {
@@ -135,6 +137,8 @@ def test_the_plans_have_every_step_feature_and_size_of_cluster() -> None:
 def test_an_excuse_quotes_the_manual(excuse: Excuse) -> None:
     name = {
         Excuse.RESTORED_PARTS: "recovery",
+        Excuse.TAKEN_FOR_REPLACEMENT: "nodes",
+        Excuse.EXPIRED_ON_TRIAL: "recovery",
         Excuse.ORPHAN_AFTER_LOSS: "erasure-coding",
         Excuse.LOCKED_RECORD_LOST: "disks",
     }.get(excuse, "consistency")

@@ -247,13 +247,11 @@ class FileClient:
         path = f"/{file}" if is_s3 else f"/v1/buckets/{file.bucket.name}/objects/{file.key}"
         target = f"{path}?{query}" if query else path
         request = request_bytes(method.encode(), target.encode(), headers or [], body)
-        if (
-            method in ("PUT", "POST")
-            and (host, file.bucket.name) in self._ledger.trial_rules
-            and not cluster.directory_of(host).is_established
-        ):
-            file.trial_hosts.add(host)
+        is_upload = method in ("PUT", "POST")
+        is_on_trial = is_upload and self._has_trial_rule(host, file)
         response = await cluster.send(host, request)
+        if is_on_trial or (is_upload and self._has_trial_rule(host, file)):
+            file.trial_hosts.add(host)
         while response.stale and method in ("GET", "HEAD"):
             response = await cluster.send(host, request)
         outcome = response.failed or response.status
@@ -261,6 +259,13 @@ class FileClient:
         error = response.body.decode() if response.status >= 400 else ""
         cluster.world.trace.add("client", f"{host} {method} {target}: {outcome} {error}".strip())
         return response
+
+    def _has_trial_rule(self, host: str, file: ClientFile) -> bool:
+        """Return True if a host is in the store of a trial machine that expires the file."""
+        directory = self._cluster.directory_of(host)
+        lineage = directory.last_node.view.layout.lineage if directory.last_node else 0
+        rule = lineage, file.bucket.name
+        return rule in self._ledger.trial_rules and not directory.is_established
 
 
 def _describe_write(write: Write, *, is_s3: bool) -> tuple[bytes, bytes]:

@@ -52,6 +52,11 @@ class DamageObserver(Protocol):
         """Surround the destruction of what these members have stored after the time `since`."""
 
 
+class StartObserver(Protocol):
+    def observe(self) -> None:
+        """Look at the running processes: after each start, and at each supervision."""
+
+
 @attrs.define(eq=False)
 class DataDirectory:
     """What a data directory has besides the contents of its drive."""
@@ -105,6 +110,7 @@ class OperatedCluster:
         """The latest time that a node's own or agreed clock has shown so far."""
         self.requires_keys = world.hosts["n1"].config.access == "keys"
         self.observer: DamageObserver | None = None
+        self.start_observer: StartObserver | None = None
         self.reactor = Reactor(world.client_machine("operator", 1))
         self._joined_members: set[str] = set()
         self._lineages: set[int] = set()
@@ -250,6 +256,8 @@ class OperatedCluster:
     def supervise(self) -> None:
         """Start and stop processes to match the ring, the disk lists and the active faults."""
         world = self.world
+        if self.start_observer:
+            self.start_observer.observe()
         self._follow_nodes()
         self._follow_clocks()
         self._joined_members.update(self.layout.names())
@@ -288,6 +296,8 @@ class OperatedCluster:
             pins = directory.last_node.records.pins  # Its defaults predate `sizes`.
             pins.retained_max = chunk_pins.RETAINED_MAX
             pins.uploads_max = chunk_pins.UPLOAD_PINS_MAX
+        if self.start_observer:
+            self.start_observer.observe()
         return is_up
 
     def _follow_nodes(self) -> None:

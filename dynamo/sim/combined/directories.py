@@ -15,7 +15,6 @@ from dynamo.sim.combined.collisions import CollisionWatch, Trial
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.faults import StepRunner
 from dynamo.sim.combined.ledger import Excuse, Ledger, SettingChange, Write
-from dynamo.sim.combined.store_mistakes import Mistake
 from dynamo.sim.world.disk import DriveSnapshot
 from dynamo.sim.world.plan import PlannedFault
 from dynamo.sim.world.world import Host
@@ -188,7 +187,6 @@ class DirectoryRunner(StepRunner):
     def _unmount(self, host: str, step: PlannedFault) -> bool:
         """Restart a host on an empty directory, until its volume is mounted again."""
         cluster = self.cluster
-        self._collisions.mistake_log.add(Mistake.MISSING_VOLUME)
         cluster.kill(host)
         with cluster.destroying([host], since=inf):
             cluster.late_volumes[host] = cluster.drives[host]
@@ -258,6 +256,7 @@ class DirectoryRunner(StepRunner):
         create_bucket = partial(cluster.request, names[0], "PUT", f"/v1/buckets/{FOREIGN_BUCKET}")
         world.run_until(lambda: create_bucket().status == 201, 1.0, 10.0)
         world.run_for(3.0)
+        self._ledger.foreign_lineages.add(world.node(names[1]).view.layout.lineage)
         self._discard_stranger(names[0])
         world.schedule.callLater(step.seconds, self._discard_stranger, names[1])
         return self._is_movable(host) and self._move(host, step, machines[0])
@@ -272,6 +271,7 @@ class DirectoryRunner(StepRunner):
         world.hosts[name].wall_clock.jump(-step.amount)
         cluster.launch(name, [name])
         world.run_until(lambda: world.node(name).view.joined, 0.5, 10.0)
+        lineage = world.node(name).view.layout.lineage
         rng = self._step_rng(step)
         is_configured = False
         for number, bucket in enumerate(self._ledger.buckets, rng.randrange(4)):
@@ -281,7 +281,7 @@ class DirectoryRunner(StepRunner):
                     cluster.request(name, method, f"/v1/buckets/{bucket.name}{path}", body)
                     is_configured |= "public" in body or "expiry" in body
                     if "expiry" in body:
-                        self._ledger.trial_rules.add((host, bucket.name))
+                        self._ledger.trial_rules.add((lineage, bucket.name))
         cluster.kill(name)
         del world.hosts[name]
         world.admit(host)
@@ -310,7 +310,6 @@ class DirectoryRunner(StepRunner):
 
     def _run_stranger(self, name: str, seconds: float) -> None:
         cluster = self.cluster
-        self._collisions.mistake_log.add(Mistake.DUPLICATE_NODE)
         cluster.launch(name, hosts_of(cluster.members()))
         cluster.world.schedule.callLater(seconds, self._discard_stranger, name)
 

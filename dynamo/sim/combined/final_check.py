@@ -49,8 +49,11 @@ class FinalCheck:
             is_present = "deletable" not in setting[0] or "deletable" in [b.name for b in buckets]
             if is_present and setting != existence_of("deletable"):
                 self._check_setting(setting)
-        if self._read_setting(existence_of(FOREIGN_BUCKET), self.cluster.pick_host()):
-            self.checks.record_check("I29", "A bucket of another cluster has arrived.")
+        has_arrived = bool(
+            self._read_setting(existence_of(FOREIGN_BUCKET), self.cluster.pick_host())
+        )
+        excuse = self.ledger.foreign_excuse
+        self.checks.judge("I29", has_arrived, excuse, "A bucket of another cluster", "has arrived")
         for bucket in buckets:
             listed_keys = set(self._list_keys(bucket))
             for file in self.ledger.files:

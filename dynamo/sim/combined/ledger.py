@@ -32,10 +32,11 @@ class Excuse(Enum):
     CORRUPT_ROW = "may report wrong totals and keep unused chunks until it restarts"
     RESTORED_PARTS = "Parts of an upload that ran during the snapshots can take space"
     ORPHAN_AFTER_LOSS = "Fragments are orphaned if no node has their file's record or evidence"
-    EXPIRED_ON_TRIAL = "A write or delete in one erases the other's file of that name."
+    EXPIRED_ON_TRIAL = "A trial cluster with your name and secret is a second store too."
     LOCKED_RECORD_LOST = "With object lock, a version without an intact record cannot be deleted"
     REPLICA_LOST = "The write is then on fewer than W disks."
     WRONG_CLOCK = "Files expire, locks end and deleted buckets are purged too soon."
+    TAKEN_FOR_REPLACEMENT = "the cluster can take it for that member's replacement"
     PURGED_IN_HOLD = "It can no longer be undeleted."
 
     @property
@@ -58,7 +59,7 @@ class ClientFile:
     """True if a delete marker may hide the file's versions."""
 
     trial_hosts: set[str] = attrs.field(factory=set)
-    """The trial machines that it was sent to, and that expire all their files until they merge."""
+    """The hosts of a trial store that it was sent to, which expire all files until they merge."""
 
     def __str__(self) -> str:
         return f"{self.bucket.name}/{self.key}"
@@ -149,8 +150,14 @@ class Ledger:
     purges: list[SettingChange] = attrs.field(factory=list)
     """The attempts to purge the bucket `deletable`."""
 
-    trial_rules: set[tuple[str, str]] = attrs.field(factory=set)
-    """Each former trial machine, with a bucket in which it expires all files."""
+    foreign_lineages: set[int] = attrs.field(factory=set)
+    """The other clusters whose addresses members have been given."""
+
+    foreign_excuse: Excuse | None = None
+    """Why the bucket of such a cluster may have arrived."""
+
+    trial_rules: set[tuple[int, str]] = attrs.field(factory=set)
+    """The lineage of each former trial machine, with a bucket in which it expires all files."""
 
     trial_writes: list[Write] = attrs.field(factory=list)
     """The acknowledged writes that are uncertain until their trial machines have merged."""

@@ -30,20 +30,20 @@ from dynamo.sim.combined.cluster import (
 from dynamo.sim.combined.collisions import CollisionWatch
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.final_check import FinalCheck
+from dynamo.sim.combined.founding import FoundingWatch
 from dynamo.sim.combined.ledger import Ledger
 from dynamo.sim.combined.moves import MoveClient
 from dynamo.sim.combined.overlaps import OverlapRecorder
 from dynamo.sim.combined.plan import DAY_S, OPTIONS
 from dynamo.sim.combined.remedies import SimulatedOperator
 from dynamo.sim.combined.sizes import using_sizes
-from dynamo.sim.combined.store_mistakes import MistakeLog
 from dynamo.sim.combined.tolerance_check import ToleranceCheck
 from dynamo.sim.outcome import Outcome
 from dynamo.sim.world.plan import Plan
 from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import S3_PORT, World
 
-INVARIANTS = ("I1", "I3", "I12", "I15", "I26", "I27", "I28", "I29", "I31", "I32", "I33")
+INVARIANTS = ("I1", "I3", "I12", "I15", "I26", "I27", "I28", "I29", "I31", "I32", "I33", "I36")
 """The invariants that these runs test."""
 
 KINDS = (
@@ -103,7 +103,8 @@ class CombinedRun:
         self._cluster = cluster = OperatedCluster(world, plan.chunk_bytes)
         self._client = client = FileClient(cluster, ledger, plan)
         self._checks = checks = DurabilityChecker(cluster, ledger, tally, plan)
-        self._collisions = collisions = CollisionWatch(cluster, ledger, checks, MistakeLog(cluster))
+        self._collisions = collisions = CollisionWatch(cluster, ledger, checks)
+        cluster.start_observer = FoundingWatch(cluster, checks)
         self._mover = MoveClient(cluster, ledger, checks, plan)
         self._deleter = BulkDeleteClient(cluster, ledger, checks, plan)
         transfer_client = transfers.TransferClient(cluster, ledger, checks, self._mover, plan)

@@ -190,6 +190,11 @@ INVARIANTS: dict[str, Invariant] = {
         "Stores that collide share nothing without consent, and the established one serves.",
         needs_combined_run=True,
     ),
+    "I36": Invariant(
+        "No lost writes",
+        "No store is founded while a seed of a founder has a store, or is silent.",
+        needs_combined_run=True,
+    ),
 }
 """The invariants, by id.
 
