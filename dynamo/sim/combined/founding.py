@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 
 from dynamo.kernel.hosts import is_first
+from dynamo.kernel.settings import Address
 from dynamo.sim.combined.cluster import OperatedCluster
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.world.open_node import InspectableNode
@@ -17,7 +18,7 @@ class FoundingWatch:
     cluster: OperatedCluster
     checks: DurabilityChecker
 
-    _unmet_seeds: dict[InspectableNode, set[str]] = attrs.field(factory=dict)
+    _unmet_seeds: dict[InspectableNode, set[Address]] = attrs.field(factory=dict)
     """For each process that has started without a store, the seeds that have not done so yet."""
 
     _lineages: set[int] = attrs.field(factory=lambda: {0})
