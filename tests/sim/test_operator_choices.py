@@ -14,9 +14,6 @@ from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]
 
-REPEATED_MERGE = 1799092275
-"""n1 merges with a stand-in while n2 is down, is restored from before the merge, and meets n2."""
-
 HINT_ON_FULL_DISK = 1799092251
 """The removal of n1 waits for space on n4, which has a hint for n1 of a file that is deleted."""
 
@@ -27,19 +24,6 @@ def list_violations(seed: int, *edits: Edit) -> set[str]:
     with applied(mutant), suppress(Found), stopping_at_the_first() as violations:
         run(draw(seed))
     return {invariant for invariant, _ in violations}
-
-
-def test_a_repeated_merge_keeps_the_settings_of_the_real_cluster():
-    assert list_violations(REPEATED_MERGE) == set()
-
-
-def test_a_repeated_merge_must_keep_the_chosen_store():
-    edit = Edit(
-        "dynamo.features.merge_conflicts.consent:MergeConsentService.consent",
-        "_decide(encounter, keep)",
-        "_decide(encounter, 'n2' if encounter.remote.hello.name == 'n2' else keep)",
-    )
-    assert list_violations(REPEATED_MERGE, edit) == {"I29"}
 
 
 def test_the_operator_does_not_wait_for_the_space_of_a_hint_for_a_lost_member():

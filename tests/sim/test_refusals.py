@@ -136,6 +136,11 @@ def test_the_way_out_must_work():
     assert {invariant for invariant, _ in list_violations(NEW_SEEDS, edit)} == {"I28"}
 
 
+def test_the_way_out_must_keep_the_chosen_store():
+    edit = Edit(CONSENT, "_decide(encounter, keep)", "_decide(encounter, 'n2')")
+    assert {invariant for invariant, _ in list_violations(NEW_SEEDS, edit)} == {"I29"}
+
+
 def test_the_way_out_must_lose_no_file():
     """The mutant concerns only a merge, which nothing but the advice leads to."""
     rows = f"[*txn.keys({RECORDS!r}, b'')]"
