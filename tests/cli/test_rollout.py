@@ -39,6 +39,9 @@ class Node:
     is_member: bool = True
     is_evicted: bool = False
     scheduling_error: str = ""
+    claimed_at: str = "11:59:59"
+    """When its claim was created. Pods are created at noon."""
+    volume: str = "v1"
     status: NodeStatus | None = None
     """What it answers while its pod is unready."""
 
@@ -136,6 +139,10 @@ class Kubernetes:
             status = {"observedGeneration": 2, "updateRevision": "new"}
             spec = {"replicas": len(self.nodes)}
             return {"metadata": {"generation": 2}, "spec": spec, "status": status}
+        if "/persistentvolumeclaims/" in path:
+            node = self.nodes[path.rpartition("/data-")[2]]
+            metadata = {"creationTimestamp": f"2026-01-01T{node.claimed_at}Z"}
+            return {"metadata": metadata, "spec": {"volumeName": node.volume}}
         name = path.removeprefix("/api/v1/namespaces/ns/pods/").removesuffix("/eviction")
         node = self.nodes[name]
         if method != "GET":
@@ -150,7 +157,18 @@ class Kubernetes:
                 {"type": "PodScheduled", "reason": "Unschedulable", "message": message}
             )
         return {
-            "metadata": {"uid": name, "labels": {"controller-revision-hash": node.revision}},
+            "metadata": {
+                "uid": name,
+                "labels": {"controller-revision-hash": node.revision},
+                "creationTimestamp": "2026-01-01T12:00:00Z",
+            },
+            "spec": {
+                "nodeName": "" if node.scheduling_error else "m1",
+                "volumes": [
+                    {"secret": {}},
+                    {"persistentVolumeClaim": {"claimName": f"data-{name}"}},
+                ],
+            },
             "status": {
                 "containerStatuses": [{"name": "node", "state": state}],
                 "conditions": conditions,
@@ -270,10 +288,38 @@ def test_a_pod_without_a_ring_is_replaced_at_once() -> None:
     assert cluster.removed == ["store-2", "store-1", "store-0"]
 
 
-def test_nodes_without_a_ring_can_be_scaled_down() -> None:
-    cluster = start_on_one_machine()
+def start_on_two_machines(**pending: Any) -> Kubernetes:
+    cluster = Kubernetes()
+    for name in ("store-0", "store-1"):
+        status = make_unready(name, "not_joined", live="01", ring="").status
+        cluster.nodes[name] = Node("old", 0, 0, NEVER, NEVER, NEVER, status=status)
+    cluster.nodes["store-2"] = make_pending(**pending)
+    return cluster
+
+
+def test_pods_that_wait_for_a_pending_seed_make_room_for_it() -> None:
+    cluster = start_on_two_machines()
+    cluster.rollout.replace_pods()
+    assert cluster.removed == ["store-2", "store-1", "store-0"]
+    assert all(node.ready_at <= cluster.now for node in cluster.nodes.values())
+
+
+@pytest.mark.parametrize(
+    "claim", [{}, {"claimed_at": "11:00:00", "volume": ""}], ids=["first pod", "no volume"]
+)
+def test_nodes_without_a_ring_can_be_scaled_down(claim: dict[str, str]) -> None:
+    cluster = start_on_two_machines(**claim)
     cluster.rollout.prepare(1)
     assert cluster.patches
+
+
+@pytest.mark.parametrize("name", ["store-1", "store-2"], ids=["that stays", "that goes"])
+def test_empty_nodes_are_not_scaled_down_beside_a_used_volume(name: str) -> None:
+    cluster = start_on_one_machine()
+    cluster.nodes[name] = make_pending(claimed_at="11:59:00")
+    with pytest.raises(Failure, match=f"the pending pod {name} may have the data"):
+        cluster.rollout.prepare(2)
+    assert cluster.patches == []
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from datetime import datetime
 from http.client import HTTPConnection, HTTPException
 from typing import Any, NamedTuple
 
@@ -14,6 +15,9 @@ BODY_BYTES_MAX = 64 * 1024 * 1024
 
 BARRED_BY_OTHER_PODS = "existing pods anti-affinity"
 """The scheduler's words for a machine that only the rules of other pods keep a pod from."""
+
+CLAIM_LEAD_S = 10.0
+"""How long before its first pod a StatefulSet may create a claim. No node fills it in that time."""
 
 
 class Pod(NamedTuple):
@@ -58,6 +62,26 @@ class StatefulSet(NamedTuple):
             raise Failure("Kubernetes has not yet observed the new settings.", EXIT_TEMPFAIL)
         names = (f"{self.name}-{ordinal}" for ordinal in range(stateful_set["spec"]["replicas"]))
         return [self._fetch_pod(name, stateful_set["status"]["updateRevision"]) for name in names]
+
+    def has_unused_volumes(self, name: str) -> bool:
+        """Return True if no node can have run on the volumes of this pod.
+
+        Kubernetes does not record that. It follows if the pod has never had a machine, and each of
+        its claims has no volume yet, or was created with it.
+        """
+        pod = self._request("GET", self._pod_path(name))
+        if pod is None or pod["spec"].get("nodeName"):
+            return False
+        for volume in pod["spec"]["volumes"]:
+            claim_name = volume.get("persistentVolumeClaim", {}).get("claimName")
+            if claim_name is None:
+                continue
+            path = f"/api/v1/namespaces/{self.namespace}/persistentvolumeclaims/{claim_name}"
+            claim = self._request("GET", path)
+            has_volume = claim is not None and claim["spec"].get("volumeName")
+            if has_volume and _read_creation_s(pod) - _read_creation_s(claim) > CLAIM_LEAD_S:
+                return False
+        return True
 
     def drop_rolling_update(self) -> None:
         """Clear the `rollingUpdate` defaults, which conflict with the OnDelete strategy.
@@ -145,3 +169,7 @@ class StatefulSet(NamedTuple):
                 EXIT_DENIED,
             )
         raise Failure(f"Kubernetes reports: {reason}.", EXIT_TEMPFAIL)
+
+
+def _read_creation_s(resource: Any) -> float:
+    return datetime.fromisoformat(resource["metadata"]["creationTimestamp"]).timestamp()

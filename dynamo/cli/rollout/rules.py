@@ -144,17 +144,23 @@ def find_pod_with_shared_problem(unready_pods: Sequence[Pod], statuses: Statuses
 def list_ring_members(
     pods: Sequence[Pod], health: HealthReport, statuses: Statuses
 ) -> set[str] | None:
-    """Return the nodes on which the ring stores files, or None if that is unknown."""
+    """Return the nodes on which the ring stores files, or None if no node can tell."""
     informed_nodes = (status for status in statuses.values() if status.reaches_majority)
     cluster = health.cluster or next((status.cluster for status in informed_nodes), None)
-    if cluster is not None:
-        return {member["name"] for member in cluster["members"] if is_in_ring(member)}
-    # A pod that has a machine and does not answer may have a ring on its volume.
-    has_no_ring = all(
+    if cluster is None:
+        return None
+    return {member["name"] for member in cluster["members"] if is_in_ring(member)}
+
+
+def is_ringless_but_for_pending(pods: Sequence[Pod], statuses: Statuses) -> bool:
+    """Return True if each pod that has a machine says that it has no ring.
+
+    That proves nothing about the pending pods: empty nodes also wait for a seed that has the data.
+    """
+    return bool(statuses) and all(
         statuses[pod.name].has_no_ring if pod.name in statuses else pod.scheduling_error
         for pod in pods
     )
-    return set() if statuses and has_no_ring else None
 
 
 def list_members_without_partitions(health: HealthReport) -> set[str]:

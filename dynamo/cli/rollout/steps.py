@@ -92,6 +92,9 @@ class Rollout:
         health = self._check_health(pods)
         statuses = self._fetch_statuses(pods) if health.cluster is None else {}
         members = rules.list_ring_members(pods, health, statuses)
+        if members is None and rules.is_ringless_but_for_pending(pods, statuses):
+            self._refuse_to_abandon_volumes(pods)
+            return
         if members is None:
             raise Failure(
                 f"Scaling from {len(pods)} nodes to {node_count} needs a reachable node to confirm "
@@ -112,6 +115,18 @@ class Rollout:
                 "permanently, although the ring still stores files there. Nothing was changed. "
                 f"Keep nodes={len(pods)}, or first run `dynamo ring leave {names[-1]}`."
             )
+
+    def _refuse_to_abandon_volumes(self, pods: Sequence[Pod]) -> None:
+        """Keep empty nodes from dropping a seed that has the data, and founding another store."""
+        for pod in pods:
+            if pod.scheduling_error and not self._stateful_set.has_unused_volumes(pod.name):
+                raise Failure(
+                    f"The running nodes are empty, but the pending pod {pod.name} may have the "
+                    f"data. Keep nodes={len(pods)}, and give it a machine, if need be with "
+                    "oneNodePerMachine=false. Only if it has no data, delete its "
+                    f"PersistentVolumeClaims, and run `kubectl delete pod {pod.name}`.",
+                    EXIT_TEMPFAIL,
+                )
 
     def _replace_next_pod(self) -> bool:
         """Stop an outdated pod. Return False once none is left and the cluster is healthy."""

@@ -32,7 +32,7 @@ metadata:
 rules:
   {{- if eq $phase "pre" }}
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $statefulSet }}], verbs: [get, patch]}
-  - {apiGroups: [""], resources: [pods], verbs: [get]}
+  - {apiGroups: [""], resources: [pods, persistentvolumeclaims], verbs: [get]}
   {{- else }}
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ quote $statefulSet }}], verbs: [get]}
   - {apiGroups: [""], resources: [pods], resourceNames: {{ toJson $pods }}, verbs: [get, delete]}
