@@ -12,6 +12,7 @@ import pytest
 import yaml
 
 from dynamo.client.failure import EXIT_WARNING
+from tests.deploy.empty_nodes import assert_waits_for_seed
 from tests.deploy.guides import read_blocks
 from tests.deploy.kubernetes import Kubernetes, make_resource_definition
 from tests.deploy.machine import DEADLINE_S, S3, Machine, poll
@@ -23,6 +24,9 @@ pytestmark = [pytest.mark.long, pytest.mark.repetition]
 
 UPGRADE = "helm upgrade store conf/helm/dynamo --reuse-values --timeout 9m"
 ENDPOINT = "https://store.default.svc:9001"
+DOMAIN = "store-nodes.default.svc"
+PODS = ("store-0", "store-1", "store-2")
+ADMIN_TOKEN = "$(kubectl get secret dynamo --output=jsonpath={.data.admin-token} | base64 -d)"
 SHOP_SECRET = "$(kubectl get secret shop-keys --output=jsonpath={.data.SHOP_SECRET} | base64 -d)"
 BOOTSTRAP = (
     "--set settings.DYNAMO_BOOTSTRAP_KEY_ID=app,settings.DYNAMO_BOOTSTRAP_KEY_SECRET=app-secret "
@@ -158,25 +162,114 @@ def test_a_new_release_gets_a_key_is_scaled_and_keeps_its_name(
     assert "apply.yaml:3:" in refusal.stdout
 
 
-def test_an_upgrade_repairs_three_nodes_on_one_machine(
-    machine: Machine, start_cluster: StartCluster
+def wait_for_running_pods(cluster: Kubernetes, count: int) -> None:
+    """Wait until so many nodes have started, and miss only the seeds that are pending."""
+    silence = "The seed [^ ]* has" if count == 2 else "The seeds [^ ]* and [^ ]* have"
+    options = "--field-selector=status.phase=Running --output=jsonpath={.items[*].metadata.name}"
+    cluster.machine.until(
+        f"""
+        pods=($(kubectl get pods {options}))
+        [ ${{#pods[@]}} = {count} ]
+        for pod in ${{pods[@]}}; do
+            kubectl exec $pod -- cat /data/secrets/ca.pem > ca.pem
+            {make_probe_command("$pod")} | grep '{silence} not answered'
+        done"""
+    )
+
+
+def assert_empty_pods_wait(machine: Machine, late_pod: str) -> None:
+    for pod in sorted(set(PODS) - {late_pod}):
+        assert_waits_for_seed(machine, make_probe_command(pod), late_pod, make_read_command(pod))
+
+
+def make_probe_command(pod: str) -> str:
+    curl = f"curl --silent --cacert ca.pem --oauth2-bearer {ADMIN_TOKEN}"
+    return f"{curl} https://{pod}.{DOMAIN}:8001/readyz"
+
+
+def make_read_command(pod: str) -> str:
+    return f"{curl_s3('app:app-secret')} https://{pod}.{DOMAIN}:9001/written/a"
+
+
+def assert_all_pods_have_the_file(cluster: Kubernetes) -> None:
+    cluster.wait_until_ready(3)
+    cluster.machine.run("kubectl exec store-0 -- dynamo wait")
+    assert [cluster.machine.run(make_read_command(pod)) for pod in PODS] == ["hello"] * 3
+
+
+@pytest.mark.parametrize("has_lookup", [True, False], ids=["upgrade", "template"])
+def test_empty_pods_wait_for_the_late_one_in_a_growth_and_without_their_volumes(
+    machine: Machine, start_cluster: StartCluster, has_lookup: bool
 ) -> None:
-    cluster = start_cluster(1)
+    cluster = start_cluster(3)
+    install(machine, f"--set nodes=1 {BOOTSTRAP}")
+    cluster.wait_until_ready(1)
+    machine.run("kubectl exec store-0 -- cat /data/secrets/ca.pem > ca.pem")
+    machine.run(f"{make_read_command('store-0')} --request PUT --data hello")
+
+    machine.run("touch hold-store-0; kubectl delete pod store-0")
+    template = (
+        "helm get values store --output=yaml "
+        "| helm template store conf/helm/dynamo --values=- --set nodes=3 --no-hooks "
+        "| kubectl apply --server-side --force-conflicts --filename=-"
+    )
+    growth = machine.start(f"{UPGRADE} --set nodes=3" if has_lookup else template, log="logs/helm")
+    assert_empty_pods_wait(machine, "store-0")
+    assert ("_DYNAMO_INITIAL_NODES" in str(cluster.get("pod/store-1"))) == has_lookup
+    machine.run("rm hold-store-0")
+    assert growth.wait(DEADLINE_S) == 0
+    assert_all_pods_have_the_file(cluster)
+
+    # The only volume that is left belongs to a pod that finds no machine.
+    late_machine = cluster.get("pod/store-2")["spec"]["nodeName"]
+    machine.run(f"kubectl cordon {late_machine}; touch hold-store-0 hold-store-1")
+    machine.run("kubectl delete pvc data-store-0 data-store-1 --wait=false")
+    machine.run("kubectl delete pod store-0 store-1")
+    machine.until("[ $(kubectl get pod store-0 store-1 -o jsonpath={..nodeName} | wc -w) = 2 ]")
+    machine.run("kubectl delete pod store-2; rm hold-*")
+    assert_empty_pods_wait(machine, "store-2")
+    if has_lookup:
+        refusal = machine.attempt(f"{UPGRADE} --set nodes=2")
+        assert "the pending pod store-2 may have the data" in refusal.stdout
+    machine.run(f"kubectl uncordon {late_machine}")
+    assert_all_pods_have_the_file(cluster)
+
+
+@pytest.mark.parametrize("machine_count", [1, 2])
+def test_an_upgrade_repairs_three_nodes_on_too_few_machines(
+    machine: Machine, start_cluster: StartCluster, machine_count: int
+) -> None:
+    cluster = start_cluster(machine_count)
     notes = install(machine)
     assert "oneNodePerMachine=false" in notes
-    cluster.wait_for_log("store-?", "serves clients")
+    wait_for_running_pods(cluster, machine_count)
     machine.run(read_guide("One machine")[1])
     run_notes(machine, notes)
+
+
+@pytest.mark.parametrize("is_guarded", [True, False], ids=["guarded", "unguarded"])
+def test_three_nodes_on_two_machines_can_be_scaled_down_to_two(
+    machine: Machine, start_cluster: StartCluster, is_guarded: bool
+) -> None:
+    cluster = start_cluster(2)
+    notes = install(machine, f"--set guardUpgrades={str(is_guarded).lower()}")
+    wait_for_running_pods(cluster, 2)
+    new_notes = machine.run(f"{UPGRADE} --set nodes=2")
+    if not is_guarded:
+        assert "Then delete the pods" in notes
+        machine.run("kubectl delete pods --all")
+    run_notes(machine, new_notes)
 
 
 def test_an_upgrade_makes_room_for_a_node_that_the_ring_lacks(
     machine: Machine, start_cluster: StartCluster
 ) -> None:
-    cluster = start_cluster(2)
+    cluster = start_cluster(3)
     install(machine)
-    cluster.wait_until_ready(2)
-    machine.run(read_guide("One machine")[1])
     cluster.wait_until_ready(3)
+    machine.run(read_guide("Scaling")[0])
+    machine.run(read_guide("One machine")[1])
+    cluster.wait_until_ready(4)
 
 
 def test_nodes_without_a_ring_can_be_scaled_down_and_get_an_ingress_and_monitoring(
@@ -184,7 +277,7 @@ def test_nodes_without_a_ring_can_be_scaled_down_and_get_an_ingress_and_monitori
 ) -> None:
     cluster = start_cluster(1)
     install(machine)
-    cluster.wait_for_log("store-?", "serves clients")
+    wait_for_running_pods(cluster, 1)
     run_notes(machine, machine.run(f"{UPGRADE} --set nodes=1 {BOOTSTRAP}"))
 
     *_, file, command = read_guide("Ingress")

@@ -13,6 +13,7 @@ import yaml
 
 from tests.deploy.base_images import make_haproxy_image
 from tests.deploy.clone import check_out
+from tests.deploy.empty_nodes import assert_waits_for_seed
 from tests.deploy.guides import read_blocks
 from tests.deploy.machine import S3, Machine
 from tests.deploy.writer import Writer
@@ -66,6 +67,19 @@ def test_three_nodes_on_one_machine(machine):
     log = machine.run("docker compose logs", clone)
     assert not re.search("chmod|Traceback", report + log)
 
+    # Two nodes start without their volumes, and the third is late.
+    read_file = "curl --silent --show-error --fail 127.0.0.1:900{}/written/a".format
+    machine.run(f"{read_file(1)} --request PUT --data hello")
+    machine.run("docker compose down; docker volume rm clone_n2 clone_n3", clone)
+    machine.run("docker compose up --detach n2 n3", clone)
+    for number in (2, 3):
+        probe = f"curl --silent 127.0.0.1:800{number}/readyz"
+        assert_waits_for_seed(machine, probe, "n1", read_file(number))
+    machine.run("docker compose up --detach n1", clone)
+    machine.until("curl --silent --fail 127.0.0.1:800{1,2,3}/readyz --fail-early")
+    machine.run("docker compose exec n2 dynamo wait", clone)
+    assert [machine.run(read_file(number)) for number in (1, 2, 3)] == ["hello"] * 3
+
 
 @pytest.mark.repetition
 def test_three_nodes_are_upgraded_under_writes(earlier_release, machine):
@@ -115,6 +129,42 @@ def test_several_machines(earlier_release, new_machine, is_upgraded):
             assert earlier_release.name not in read_version(machine, clone / "conf/compose", "node")
         writer.wait_for_writes()
     assert " is running" in machine.attempt("docker compose exec node dynamo doctor", folder).stdout
+
+
+@pytest.mark.repetition
+def test_one_machine_grows_to_three_while_it_is_late(new_machine):
+    machines = [new_machine() for _ in range(3)]
+    addresses = connect(machines)
+    copy, start, make_key = read_blocks(GUIDE, "Several machines")
+    start = start.replace(" --build", "")  # Each machine has the image.
+    secrets = new_secrets()
+    folders = []
+    for number, (machine, address) in enumerate(zip(machines, addresses, strict=True), 1):
+        machine.serve_docker_api()
+        clone = check_out(machine)
+        machine.run(copy, clone)
+        folders.append(clone / "conf/compose")
+        fill_in(folders[-1] / ".env", NODE_NAME=f"n{number}", ADDRESS=address, **secrets)
+    old, folder = machines[0], folders[0]
+    old.run(f"export SEEDS={addresses[0]}:7001\n{start}", folder)
+    key = re.search(r"\b(DK\w+)\.(\S+)", old.run(make_key, folder)).expand(r"\1:\2")
+    curl = f"{S3} --cacert {folder}/ca.pem -u {key}"
+    reads = {address: f"{curl} https://{address}:9001/written/a" for address in addresses}
+    old.run(f"{curl} --request PUT https://{addresses[0]}:9001/written")
+    old.run(f"{reads[addresses[0]]} --request PUT --data hello; docker compose stop", folder)
+
+    # The operator has not set JOIN_ONLY.
+    for machine, new_folder in zip(machines[1:], folders[1:], strict=True):
+        machine.run(start, new_folder)
+    admin = f"curl --silent --cacert {folder}/ca.pem --oauth2-bearer {secrets['ADMIN_TOKEN']}"
+    for address in addresses[1:]:
+        probe = f"{admin} https://{address}:8001/readyz"
+        assert_waits_for_seed(old, probe, addresses[0], reads[address])
+    old.run(start, folder)
+    for address in addresses:
+        old.until(f"curl --silent --fail {address}:8001/readyz")
+    old.run("docker compose exec node dynamo wait", folder)
+    assert [old.run(read) for read in reads.values()] == ["hello"] * 3
 
 
 def mount_disk(machine: Machine, number: int) -> None:
