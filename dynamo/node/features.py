@@ -23,7 +23,7 @@ from dynamo.features.audit.messages import AuditSearch
 from dynamo.features.backup.api import BackupApi
 from dynamo.features.backup.catalog import CatalogService
 from dynamo.features.backup.monitoring import LastBackupApi, last_backup_gauges
-from dynamo.features.bootstrap.secrets import BootstrapSecrets
+from dynamo.features.bootstrap.secrets import BootstrapSecrets, describe_access
 from dynamo.features.bootstrap.service import Bootstrapper
 from dynamo.features.bucket_settings.api import SettingsApi
 from dynamo.features.bucket_settings.quotas import BucketFull, QuotaChecker
@@ -190,6 +190,7 @@ class FeatureServices:
         self.settings = SettingsDriftChecker(kernel, preparation, self.access)
         self.aside = AsideService(kernel, self.erasure_coding.freeing.set_aside)
         kernel.cluster.view.meetings.secrets = BootstrapSecrets(self.access.keys.sealing)
+        kernel.cluster.view.meetings.access = describe_access(config, self.access)
         self.merge_conflicts = MergeConflictService(coordinator, self.access.keys)
         self.rebuild = AutomaticRebuild(kernel, self.erasure_coding.forecasts, self.audit)
         self.compaction = _add_compaction(kernel, config)

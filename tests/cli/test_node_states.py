@@ -346,6 +346,7 @@ def test_a_node_names_an_address_that_its_machine_lacks(is_forwarded):
     cluster = OperatedFleet(1, 3, rebuild_after=None)
     cluster.run(30)
     cluster.fail("n3")
+    cluster.run(20)  # Its peers contact it at its return only if they have missed it.
     if not is_forwarded:
         cluster.cut_off(["n3"])
     cluster.revive("n3")

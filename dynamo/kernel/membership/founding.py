@@ -73,8 +73,9 @@ class FoundingGuard:
         aliases = {seed for hello in self._list_hellos() for seed in hello.requester_seeds}
         return tuple(
             seed if addresses == (seed,) else f"{seed} (at {', '.join(addresses)})"
-            for seed, (_, addresses) in self._match_answers().items()
-            if addresses and seed not in aliases
+            for seed, (names, addresses) in self._match_answers().items()
+            # The peer may know fewer addresses of that name than this node does.
+            if addresses and not (seed in aliases and len(addresses) == 1 and not names)
         )
 
     def list_seeds_of(self, name: str) -> tuple[str, ...]:
@@ -129,10 +130,14 @@ class FoundingGuard:
         return seeds
 
     def _find_reported_seeds(self) -> dict[str, set[str]]:
+        """Return the peers' silent seeds, except those that have answered this node."""
+        hellos = self._list_hellos()
+        answered = {self._swim.me.address, *(hello.cluster for hello in hellos)}
         seeds: dict[str, set[str]] = {}
-        for hello in self._list_hellos():
+        for hello in hellos:
             for seed in hello.silent_seeds:
-                seeds.setdefault(seed, set()).add(host_of(hello.name))
+                if seed.partition(" ")[0] not in answered:
+                    seeds.setdefault(seed, set()).add(host_of(hello.name))
         return seeds
 
 

@@ -60,7 +60,7 @@ class HandshakeListener(Protocol):
 
     @property
     def awaits_cluster(self) -> bool:
-        """True while this node has no actor id, because it must not found a cluster."""
+        """True until this node has a layout and an actor id."""
 
     def admit(self, hello: NodeInfo) -> bool:
         """Compare the peer's standing with this node's. Return False if its cluster is another."""
@@ -292,10 +292,10 @@ class Handshakes:
         if suspect_s <= 0 and peer.member.liveness is Liveness.ALIVE:
             observations.append(HealthObservation.CLEARED)
         self._peers.apply(peer, *observations)
-        if hello.hints.get(self._peers.name, 0) or peer.is_missing_actor or hello.silent_seeds:
+        if hello.hints.get(self._peers.name, 0) or peer.is_missing_actor:
             return POLL_S
         if self._host.awaits_cluster and not hello.layout:
-            return POLL_S  # The member may found the cluster that this node waits for.
+            return POLL_S  # The member may found a cluster, or lose one of its seeds.
         if suspect_s > 0:
             return max(suspect_s, MIN_DELAY_S)
         is_blocked = self._buckets.uncommitted or hello.moved.blocker

@@ -453,7 +453,7 @@ class Membership:
 
     @property
     def awaits_cluster(self) -> bool:
-        return not self.identity.node_state.actor and self.founding.must_wait
+        return not (self.identity.node_state.actor and self.layout.version)
 
     def admit(self, hello: NodeInfo) -> bool:
         has_seen_later_state = self.readiness.rollback.has_seen_later_state(hello)

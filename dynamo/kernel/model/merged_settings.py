@@ -119,6 +119,12 @@ def list_lasting_settings(kept: Settings, replaced: Settings) -> dict[str, Value
     return values | {VERSIONING: "Enabled"} if LOCK in values else values
 
 
+def has_new_allow(old_policy: str, new_policy: str) -> bool:
+    """Return True if a policy has a statement that the old one lacks, and that is no Deny."""
+    old, new = (_list_statements(_decode_object(text)) for text in (old_policy, new_policy))
+    return any(s not in old and s.get("Effect") != "Deny" for s in new)
+
+
 def _prefer(safest: str, older: Value, younger: Value) -> Value:
     return safest if younger == safest else older or younger
 

@@ -95,10 +95,10 @@ def describe_collisions(collisions: Sequence[Collision]) -> str:
     sentences = [f"Both have used {', and '.join(groups)}."] if groups else []
     if credentials:
         sentences.append(f"A merge would let {format_names(credentials)} reach the other's files.")
-    return " ".join(sentences) or "They share no name, but both may have files or settings."
+    return " ".join(sentences)
 
 
-def _list_stored_buckets(states: States) -> list[Bucket]:
+def list_stored_buckets(states: States) -> list[Bucket]:
     """Return the existing buckets, and the deleted ones that are retained."""
     buckets = (state for state in states.values() if not state.is_system_entry)
     return [stored for bucket in buckets for stored in bucket.stored_buckets().values()]
@@ -125,7 +125,7 @@ def list_dropped(state: Bucket, merged: Bucket) -> Iterator[str]:
 
 
 def _list_automatic_credentials(states: States) -> set[str]:
-    names = {ACCESS_KEY_PREFIX + _read_first_key(states)}
+    names = {ACCESS_KEY_PREFIX + read_first_key(states)}
     for name in states:
         if name.startswith(BOOTSTRAP_PREFIX):
             key_id = name.removeprefix(BOOTSTRAP_PREFIX)
@@ -136,9 +136,9 @@ def _list_automatic_credentials(states: States) -> set[str]:
 
 def _list_gaining_credentials(states: States, other_states: States) -> Iterator[str]:
     """Describe the credentials in `states` that would reach the other store's files."""
-    buckets = _list_stored_buckets(other_states)
-    token = _read_entry(states, ADMIN)
-    other_token = _read_entry(other_states, ADMIN)
+    buckets = list_stored_buckets(other_states)
+    token = read_entry(states, ADMIN)
+    other_token = read_entry(other_states, ADMIN)
     if token and token != other_token and (buckets or other_token):
         yield "the admin token"
     if not buckets:
@@ -149,26 +149,26 @@ def _list_gaining_credentials(states: States, other_states: States) -> Iterator[
         if state.exists and name.startswith(ALL_BUCKETS_PREFIX)
     }
     if not all(bucket.properties.owner for bucket in buckets):
-        key_names.add(ACCESS_KEY_PREFIX + _read_first_key(states))
+        key_names.add(ACCESS_KEY_PREFIX + read_first_key(states))
     rules = "".join(b.properties.document(name) for b in buckets for name in ("policy", "acl"))
     for name, state in states.items():
         if name.startswith(TRUST_PREFIX) and state.exists:
             yield "the users of single sign-on"
         elif name.startswith(ACCESS_KEY_PREFIX) and state.exists and name not in other_states:
             key_id = name.removeprefix(ACCESS_KEY_PREFIX)
-            if name in key_names or has_policy(state) or _is_named_by(key_id, rules):
+            if name in key_names or has_policy(state) or is_named_by(key_id, rules):
                 yield f"the access key {key_id!r}"
 
 
-def _is_named_by(key_id: str, rules: str) -> bool:
+def is_named_by(key_id: str, rules: str) -> bool:
     """Return True if policies or ACLs may apply to a key. In their JSON, its id ends a string."""
     return f'"{key_id}"' in rules or f'/{key_id}"' in rules or "AuthenticatedUsers" in rules
 
 
-def _read_first_key(states: States) -> str:
-    return _read_entry(states, FIRST_KEY_ENTRY).decode("ascii", "replace")
+def read_first_key(states: States) -> str:
+    return read_entry(states, FIRST_KEY_ENTRY).decode("ascii", "replace")
 
 
-def _read_entry(states: States, name: str) -> bytes:
+def read_entry(states: States, name: str) -> bytes:
     state = states.get(name)
     return state.properties.entry if state is not None and state.exists else b""

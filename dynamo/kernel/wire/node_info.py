@@ -156,7 +156,10 @@ class NodeInfo(msgspec.Struct, frozen=True):
     """True while the node compacts its database, or asks whether it may."""
 
     silent_seeds: tuple[str, ...] = ()
-    """The seeds for which the node waits before it founds a cluster."""
+    """The seeds for which the node waits before it founds a cluster.
+
+    Each is as configured. The silent addresses of a host name follow it after a space.
+    """
 
     requester_seeds: tuple[str, ...] = ()
     """Those of its seeds at which the requesting member has answered, while it has no cluster."""

@@ -93,6 +93,18 @@ def test_a_node_does_not_wait_for_a_name_at_which_others_reach_it(monkeypatch, o
     cluster.until(cluster.whole, "one cluster", 3)
 
 
+def test_a_peer_that_knows_one_address_of_a_name_does_not_excuse_the_others(monkeypatch) -> None:
+    def resolve(reactor, host, port, on_complete):
+        on_complete(list(IPS.values()) if reactor.machine.ip == IPS["n2"] else [IPS["n2"]])
+
+    monkeypatch.setattr("dynamo.kernel.gossip.seeds.resolve_host", resolve)
+    cluster = GossipCluster()
+    nodes = [cluster.start(name, cluster=SEEDS) for name in ("n2", "n3")]
+    cluster.pass_time(15)
+    for node in nodes:
+        assert f"(at {IPS['n1']}:{CLUSTER_PORT}) has not answered" in node.view.not_joined_reason()
+
+
 def test_nodes_that_were_alone_in_dns_merge_when_it_changes(dns: list[str]) -> None:
     cluster = GossipCluster()
     for name, ip in IPS.items():

@@ -24,6 +24,7 @@ from dynamo.kernel.model.table_merge import (
     keep_missed_changes,
     list_established_lineages,
     plan_table_merge,
+    preview_table,
     select_revoked_unasked,
 )
 from tests.kernel.model.test_merge_conflicts import DEFAULT_N, create, describe, edit, merge
@@ -42,14 +43,6 @@ def make_merge(established, interim, terms=Terms.UNION):
 
 def plan(established, interim, terms=Terms.UNION):
     return plan_table_merge(make_merge(established, interim, terms), NOW_MS, DEFAULT_N)
-
-
-def merge_tables(established, interim, terms):
-    result = plan(established, interim, terms)
-    table = {}
-    for state in (*established, *result.entries, *result.reconciled, *interim):
-        table[state.name] = state.merge(table.get(state.name, state))
-    return table
 
 
 def restore(state, time_ms):
@@ -89,7 +82,7 @@ def test_a_restored_key_that_only_a_late_member_has_revoked_stays_revoked(is_new
 @pytest.mark.parametrize(("name", "is_protected"), [(ADMIN, True), (KEY, True), ("b", False)])
 def test_interim_credentials_do_not_open_a_store_that_has_its_own(terms, name, is_protected):
     token = play(ADMIN, "c", INTERIM_MS)
-    table = merge_tables([play(name, "c", REAL_MS)], [token, TRUST_RULE], terms)
+    table = preview_table(make_merge([play(name, "c", REAL_MS)], [token, TRUST_RULE], terms))
     assert table[TRUST_RULE.name].deleted == is_protected
     assert (table[ADMIN].properties.entry != token.properties.entry) == is_protected
 
@@ -129,7 +122,7 @@ def test_the_records_name_the_established_clusters():
 def test_what_a_merge_revokes_without_consent_can_be_reported(terms):
     grant = play(permissions_prefix(b"") + "app/read/", "c", INTERIM_MS)
     interim = [grant, TRUST_RULE, play(ADMIN, "c", INTERIM_MS), play(KEY, "cp", REAL_MS)]
-    table = merge_tables([play(ADMIN, "c", REAL_MS)], interim, terms)
+    table = preview_table(make_merge([play(ADMIN, "c", REAL_MS)], interim, terms))
     revoked = select_revoked_unasked([table[MERGE_PREFIX + "1/2"]], table.values())
     expected = {grant.name, TRUST_RULE.name} if terms is Terms.BLANK else set()
     assert {state.name for state in revoked} == expected
