@@ -73,13 +73,17 @@ class Diagnosis(NamedTuple):
 def diagnose(session: Session, client: NodeClient, cluster: Json) -> Diagnosis:
     """Return the cluster's problems, and the failures that it tolerates."""
     verdict = fetch_verdict(session, client, cluster)
-    problems = sorted(
-        verdict.problems, key=lambda p: (rank_severity(p), _CAUSE_RANKS.get(p["code"], 2))
-    )
+    problems = sorted(verdict.problems, key=_rank_problem)
     if cluster.get("isolation") or not verdict.tolerance:
         return Diagnosis(problems)
     has_down_nodes = any(m["liveness"] != "alive" for m in cluster["members"] if is_in_ring(m))
     return Diagnosis(problems, describe_tolerance(verdict.tolerance, has_down_nodes=has_down_nodes))
+
+
+def _rank_problem(problem: Json) -> tuple[bool, int, int]:
+    """Put a second store first. The members that run in it are reported as down."""
+    code = problem["code"]
+    return code != "store_collision", rank_severity(problem), _CAUSE_RANKS.get(code, 2)
 
 
 def format_remedy_command(session: Session, command: str) -> str:

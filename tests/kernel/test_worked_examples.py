@@ -13,7 +13,6 @@ from dynamo.kernel.model.formats.entries import ADMIN, FORMER_ADMIN
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.merged_settings import Terms
 from dynamo.kernel.model.purge_evidence import JournalCoverage, JournalRound
-from dynamo.kernel.model.store_contents import Collision
 from dynamo.kernel.model.store_meeting import Store, judge_meeting
 from dynamo.kernel.model.table_merge import MERGE_PREFIX, ClusterTable, Merge, plan_table_merge
 from dynamo.kernel.storage.records import purge_journal
@@ -109,11 +108,9 @@ def test_journal_replay():
 def test_store_meeting():
     n1 = make_store(OTHER, first_start(INTERIM_MS), age_s=5, **nodes("1"))
     blank_n1 = make_store(OTHER, first_start(INTERIM_MS), has_files=False, age_s=5, **nodes("1"))
-    both, only_n2 = (
-        real_store(has_seed=True, uptime_s=3600, **nodes("123", up)) for up in ("23", "2")
-    )
+    both, only_n2 = (real_store(has_seed=True, **nodes("123", up)) for up in ("23", "2"))
     assert judge(both, n1) == (REAL, Terms.REPLACEMENT)
-    assert Collision("bucket", "b") in judge_meeting(only_n2, n1).collisions
+    assert "the bucket 'b'" in judge_meeting(only_n2, n1).reason
     assert judge(only_n2, n1, REAL) == (REAL, Terms.CONSENT)
     assert judge(only_n2, blank_n1) == (REAL, Terms.BLANK)
 

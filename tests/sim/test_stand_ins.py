@@ -260,7 +260,7 @@ def check_apart(machines, other=2):
 
 
 @pytest.mark.parametrize("members", [ALL, (1, 2)], ids=["majority", "survivor of two"])
-def test_a_first_node_with_a_new_disk_yields_to_the_members_that_have_run_all_the_while(members):
+def test_a_first_node_with_a_new_disk_yields_to_the_other_members(members):
     machines = make_cluster(members)
     replace_first_disk(machines)
     check_yielded(machines, members)
@@ -288,14 +288,23 @@ def test_a_first_node_without_an_upload_yields_to_a_minority():
 
 
 @long
-def test_a_first_node_needs_consent_if_the_only_other_member_has_started_later():
+def test_a_first_node_yields_to_the_only_other_member_although_that_starts_later():
     machines = make_cluster((1, 2))
     machines.kill(2)
     replace_first_disk(machines)
     machines.start(2)
-    check_apart(machines)
-    consent(machines, 2, keep="n2")
     check_yielded(machines, (1, 2))
+
+
+def test_a_forgotten_half_of_a_trial_does_not_publish_the_files_of_a_wiped_machine():
+    machines = make_cluster((1, 2))
+    machines.create_bucket(2, "docs", public="read")
+    configure(machines, 2, lifecycle="[]")
+    machines.isolate(2, 30)
+    replace_first_disk(machines)
+    check_apart(machines)
+    assert "lifecycle setting" in find_collision(machines, 1)["says"]
+    assert not {"public", "lifecycle"} & settings_of(machines, 1).keys()
 
 
 @long

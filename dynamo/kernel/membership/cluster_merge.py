@@ -13,6 +13,7 @@ of the real one. So the tables are *reconciled* first, and these modules share t
 
     meetings               reads the other store, and admits its members after the merge
     model.store_meeting    decides whether they merge, and which side is *established*
+    model.merge_veto       finds the harm to the other side's files that forbids a merge
     model.table_merge      plans the states that combine the established and the *interim* table
     model.merge_conflicts  chooses the settings of a bucket that both have
     this module            stores the plan, and checks each member of the other lineage
@@ -207,8 +208,7 @@ class ClusterMerger:
         if self.check_pending(hello):
             verdict = judge_meeting(Store(local), Store(remote))
             if isinstance(verdict, Refusal):
-                reason = verdict.describe()
-                raise NotReady(f"{hello.name} belongs to a store that collides. {reason}")
+                raise NotReady(f"{hello.name} belongs to a store that collides. {verdict.reason}")
             await self.store_merge(verdict, hello)
         async with self._lock:
             if self._is_late_for_merge(hello, remote):

@@ -14,8 +14,9 @@ on either side. Meanwhile a load balancer must not mix the two stores, so the no
 to join the other one does not serve (`dynamo.kernel.model.store_precedence`). The refusal ends
 when that address answers without the other store.
 
-If neither node was started to join the other, both stores serve, and the meeting is *split*. A
-store that shares no protocol version with this node is refused unread.
+After a veto, the store that would have been established keeps serving. If both stores serve, or
+share the names of nodes, the meeting is *split*. A store that shares no protocol version with this
+node is refused unread.
 
 Example
 -------
@@ -57,6 +58,7 @@ from dynamo.kernel.membership.encounter import TIMEOUT_S, Encounter, Party, read
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.membership.readiness import ReadinessTracker
+from dynamo.kernel.model.merge_veto import NodeAccess
 from dynamo.kernel.model.store_contents import States
 from dynamo.kernel.model.store_meeting import Refusal, Store, judge_meeting
 from dynamo.kernel.model.store_precedence import SeedHistory, Stance, is_joining, must_wait
@@ -111,6 +113,9 @@ class SecretComparison(Protocol):
     def have_different_secrets(self, first: States, second: States) -> bool:
         """Return True if the stores' configurations have given one key different secrets."""
 
+    def list_different_keys(self, first: States, second: States) -> frozenset[str]:
+        """Return the entries of the keys that both have, with different secrets or limits."""
+
 
 @attrs.define(eq=False, repr=False)
 class Meeting:
@@ -138,7 +143,13 @@ class Meeting:
 
     must_wait: bool = False
     is_split: bool = False
-    """True if the stores stay apart, and neither node waits."""
+    """True if this node serves, although the other store serves too, or has its name."""
+
+    shares_names: bool = False
+    """True if both stores have a node of the same name."""
+
+    established_lineage: int = 0
+    """That of the last veto. It outlasts the grounds for the merge."""
 
     stores: list[str] = attrs.field(factory=list)
     repeater: Repeater = attrs.field(init=False)
@@ -151,6 +162,7 @@ class StoreMeetings:
     """Why a collision keeps this node from serving, or ""."""
 
     secrets: SecretComparison | None = None
+    access = NodeAccess()
 
     _has_new_seeds = False
     _is_primary_refused = False
@@ -232,7 +244,7 @@ class StoreMeetings:
         # Without gossip, this node cannot learn that the caller is its seed.
         if self._view.is_stopping:
             raise NotReady("This node is stopping.")
-        return StanceReply(self._describe_stance(request.lineage))
+        return StanceReply(self._describe_stance(request.lineage), access=self.access)
 
     def _describe_stance(self, lineage: int) -> Stance:
         has_seed = any(m.is_seed and m.lineage == lineage for m in self.by_address.values())
@@ -318,11 +330,15 @@ class StoreMeetings:
             self._refuse_unread(meeting, hello, reason)
             return RECHECK_S
         encounter = await self.read_stores(peer, hello)
-        remote = await self._read_stance(meeting, peer)
+        reply = await peer.call(StanceRead(self._view.layout.lineage, applies_veto=True))
+        remote = replace(reply.stance, has_seed=reply.stance.has_seed or meeting.is_sought)
         local = self._describe_stance(meeting.lineage)
+        own = attrs.evolve(encounter.local.store, access=self.access)
+        other = attrs.evolve(encounter.remote.store, access=reply.access or NodeAccess())
+        meeting.shares_names = not own.names.isdisjoint(other.names)
         verdict = judge_meeting(
-            self._add_evidence(encounter.local.store, encounter.remote.store, local, remote),
-            self._add_evidence(encounter.remote.store, encounter.local.store, remote, local),
+            self._add_evidence(own, other, local, remote),
+            self._add_evidence(other, own, remote, local),
         )
         if meeting.was_refused and isinstance(verdict, Refusal):
             meeting.stores = [await self.describe(party) for party in encounter]
@@ -331,10 +347,11 @@ class StoreMeetings:
         if not isinstance(verdict, Refusal):
             await self.merge(encounter, verdict)
             return None
+        meeting.established_lineage = verdict.established_lineage or meeting.established_lineage
         if not meeting.was_refused:
             meeting.was_refused = True
             return CONFIRMATION_S
-        self._refuse(meeting, verdict.describe(), local, remote)
+        self._refuse(meeting, verdict.reason, local, remote)
         state_count = sum(len(p.store.table.states) for p in encounter)
         return max(RECHECK_S, state_count / STATES_PER_S)
 
@@ -343,15 +360,11 @@ class StoreMeetings:
         secrets = self.secrets
         return attrs.evolve(
             store,
-            uptime_s=stance.store_uptime_s,
             has_other_secret=secrets is not None and secrets.have_different_secrets(*tables),
             has_seed=stance.has_seed,
             is_joining=is_joining(stance, opposite),
+            different_keys=secrets.list_different_keys(*tables) if secrets else frozenset(),
         )
-
-    async def _read_stance(self, meeting: Meeting, peer: Peer) -> Stance:
-        reply = await peer.call(StanceRead(self._view.layout.lineage, applies_veto=True))
-        return replace(reply.stance, has_seed=reply.stance.has_seed or meeting.is_sought)
 
     def _describe_incompatibility(self, hello: NodeInfo) -> str:
         reason = self._identity.protocol.incompatibility_reason(hello, __version__)
@@ -376,8 +389,10 @@ class StoreMeetings:
             )
         self._view.gossip.refuse_node(meeting.address)
         meeting.collisions = collisions
-        meeting.must_wait = must_wait(local, remote)
-        meeting.is_split = not (meeting.must_wait or must_wait(remote, local))
+        established = meeting.established_lineage
+        meeting.must_wait = must_wait(local, remote) and established in (0, meeting.lineage)
+        is_other_waiting = must_wait(remote, local) and established != meeting.lineage
+        meeting.is_split = not meeting.must_wait and (meeting.shares_names or not is_other_waiting)
         if meeting.must_wait and not (must_wait(remote, local) or self._seeds.refused_at):
             update_seed_history(self._identity, refused_at=meeting.address)
         elif local.has_seed and not meeting.must_wait:

@@ -1,9 +1,10 @@
 """Finds the harm that a merge would do to the store that yields.
 
-A store that grows and a forgotten trial look alike to the new nodes, so the grounds for a merge
-cannot protect their files. `list_harms` therefore plans the merge, and compares the yielding
-store's table with the result. It cannot read policies or lifecycle rules, and does not know the
-names of the files. So any rule that is new to a bucket counts, whatever its prefix.
+To an emptied node, the other half of its cluster and a forgotten machine of a trial look alike, so
+the grounds for a merge cannot protect its files. `list_harms` therefore plans the merge, and
+compares the yielding store's table with the result. It cannot read policies or lifecycle rules, and
+does not know the names of the files. So any rule that is new to a bucket counts, whatever its
+prefix.
 """
 
 from __future__ import annotations

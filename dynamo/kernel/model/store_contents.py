@@ -95,7 +95,7 @@ def describe_collisions(collisions: Sequence[Collision]) -> str:
     sentences = [f"Both have used {', and '.join(groups)}."] if groups else []
     if credentials:
         sentences.append(f"A merge would let {format_names(credentials)} reach the other's files.")
-    return " ".join(sentences)
+    return " ".join(sentences) or "They share no name, but both may have files or settings."
 
 
 def list_stored_buckets(states: States) -> list[Bucket]:

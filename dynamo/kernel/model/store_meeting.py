@@ -14,6 +14,11 @@ Only two kinds of *stand-in* yield unasked to the other, *established* store:
    cluster finds it. That store keeps its files.
 2. A blank store, which has neither files nor settings to lose (`_is_blank`).
 
+Two kinds of replacement would be an outage if the first rule were strict: that of one of two nodes,
+which leaves no majority, and that of the only seed by a machine at a new address. So half of the
+members are enough, and a new address counts for some minutes. Both may be a forgotten trial, so the
+stores then stay apart if a merge would expose or expire the stand-in's files (`merge_veto`).
+
 Age alone cannot decide, because an old trial would then replace the keys of a real cluster. If
 `bootstrap` has given a key different secrets in the two stores, only a blank one yields.
 
@@ -37,14 +42,15 @@ from typing import NamedTuple
 
 import attrs
 
+from dynamo.kernel.model.merge_veto import NodeAccess, list_harms
 from dynamo.kernel.model.merged_settings import Terms, is_configured
 from dynamo.kernel.model.store_contents import (
-    Collision,
     describe_collisions,
     has_configuration,
     list_collisions,
 )
 from dynamo.kernel.model.table_merge import ClusterTable, Merge, have_merged
+from dynamo.text.phrases import format_names
 
 REPLACEMENT_S = 7 * 86_400.0
 """The age from which members that returned empty must not have outlived their former store.
@@ -68,9 +74,6 @@ class Store:
     age_s: float = 0.0
     """The age of its oldest state, by its own clock. If negative, that clock has been set back."""
 
-    uptime_s: float = 0.0
-    """The longest uptime of a node that serves it."""
-
     has_other_secret: bool = False
     """True if `bootstrap` has given a key another secret there than in the other store."""
 
@@ -84,12 +87,18 @@ class Store:
     live_names: frozenset[str] = frozenset()
     """The hosts in its layout, and those of them that are known to be up."""
 
+    access: NodeAccess = attrs.Factory(NodeAccess)
+    """The configuration of its node in the meeting."""
+
+    different_keys: frozenset[str] = frozenset()
+    """The entries of the keys that the other store has with another secret or other limits."""
+
 
 class Refusal(NamedTuple):
-    collisions: list[Collision]
+    reason: str
 
-    def describe(self) -> str:
-        return describe_collisions(self.collisions)
+    established_lineage: int = 0
+    """After a veto, the store to which the other would have yielded."""
 
 
 def judge_meeting(first: Store, second: Store, kept_lineage: int = 0) -> Merge | Refusal:
@@ -105,15 +114,13 @@ def judge_meeting(first: Store, second: Store, kept_lineage: int = 0) -> Merge |
         kept, other = (senior, junior) if senior.table.lineage == kept_lineage else (junior, senior)
         return Merge(kept.table, other.table, Terms.CONSENT)
     if _has_returned_empty(junior, senior):
-        return Merge(
-            senior.table, junior.table, Terms.REPLACEMENT, not junior.hosts <= senior.hosts
-        )
+        return _judge_return(junior, senior)
     is_senior_newcomer = senior.is_joining and not junior.is_joining
     pairs = [(junior, senior), (senior, junior)]
     for store, other in reversed(pairs) if is_senior_newcomer else pairs:
         if _is_blank(store, other) and not _would_be_reconfigured(store, other):
             return Merge(other.table, store.table, Terms.BLANK)
-    return Refusal(list_collisions(senior.table.states, junior.table.states))
+    return Refusal(describe_collisions(list_collisions(senior.table.states, junior.table.states)))
 
 
 def _doubt_usage(store: Store) -> Store:
@@ -124,7 +131,7 @@ def _doubt_usage(store: Store) -> Store:
 
 
 def _has_returned_empty(junior: Store, senior: Store) -> bool:
-    """Return True if all hosts of the younger store are members of the other, which is running."""
+    """Return True if all hosts of the younger store are members of the other, half of which run."""
     # A store that forms in place of another has its configuration.
     if junior.has_other_secret or not junior.hosts:
         return False
@@ -135,13 +142,23 @@ def _has_returned_empty(junior: Store, senior: Store) -> bool:
         if not (senior.has_seed and has_names_of_down_members(junior, senior)):
             return False
         age_max_s = NAMESAKE_S
-    if not 0 <= junior.age_s <= age_max_s:
-        return False
-    votes = 2 * len(senior.live_names - junior.names)
-    # Two nodes have no majority while one is replaced. Half of the members are enough if they have
-    # run all the while, because a forgotten trial would have found the other store at its start.
-    is_half_enough = senior.uptime_s > junior.age_s
-    return votes > len(senior.names) or (votes == len(senior.names) and is_half_enough)
+    is_running = 2 * len(senior.live_names - junior.names) >= len(senior.names)
+    return is_running and 0 <= junior.age_s <= age_max_s
+
+
+def _judge_return(junior: Store, senior: Store) -> Merge | Refusal:
+    has_moved = not junior.hosts <= senior.hosts
+    merge = Merge(senior.table, junior.table, Terms.REPLACEMENT, is_doubtful=has_moved)
+    has_majority = 2 * len(senior.live_names - junior.names) > len(senior.names)
+    if has_majority and not has_moved:
+        return merge
+    if harms := list_harms(merge, junior.access, senior.access, junior.different_keys):
+        reason = (
+            f"The store of {format_names(junior.names)} has files of its own, and a merge would "
+            f"{format_names(harms)}."
+        )
+        return Refusal(reason, senior.table.lineage)
+    return merge
 
 
 def has_names_of_down_members(store: Store, other: Store) -> bool:

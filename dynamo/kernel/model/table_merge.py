@@ -272,6 +272,15 @@ def plan_table_merge(merge: Merge, now_ms: int, default_n: int) -> TableMergePla
     return TableMergePlan(rules, reconciled, entries)
 
 
+def preview_table(merge: Merge) -> dict[str, Bucket]:
+    """Return the table after a merge, apart from its grace periods and replica counts."""
+    plan = plan_table_merge(merge, now_ms=0, default_n=1)
+    table = dict(merge.established.states)
+    for state in (*plan.entries, *plan.reconciled, *merge.interim.states.values()):
+        table[state.name] = state.merge(table.get(state.name, state))
+    return table
+
+
 def keep_missed_changes(
     local: Bucket, incoming: Bucket, rules: MergeRules, default_n: int
 ) -> Bucket:

@@ -6,6 +6,7 @@ They are handled by `dynamo.kernel.membership.layout.service` and
 
 import msgspec
 
+from dynamo.kernel.model.merge_veto import NodeAccess
 from dynamo.kernel.model.purge_evidence import JournalCoverage, JournalRound
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.model.store_precedence import Stance
@@ -194,10 +195,6 @@ class BucketUsageRead(PeerRequest[BucketUsageReply], frozen=True, tag=251):
     asks_members: bool = False
 
 
-class NodeAccess(msgspec.Struct, frozen=True):
-    """The type of a reserved position."""
-
-
 class StanceReply(PeerReply, frozen=True, tag=252):
     stance: Stance
     founded_s: float | None = None
@@ -207,7 +204,6 @@ class StanceReply(PeerReply, frozen=True, tag=252):
     """Reserved position."""
 
     access: NodeAccess | None = None
-    """Reserved position."""
 
 
 class StanceRead(PeerRequest[StanceReply], frozen=True, tag=252):

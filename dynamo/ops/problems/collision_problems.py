@@ -36,7 +36,7 @@ def list_collision_problems(view: Membership) -> Iterator[Problem]:
 
 
 def list_split_problems(view: Membership) -> Iterator[Problem]:
-    """Yield a problem if a store that collides with this one serves beside it."""
+    """Yield a problem if this node serves beside a store that may have its clients' files."""
     if addresses := [met.address for met in view.meetings.by_address.values() if met.is_split]:
         host = host_of(view.name)
         summary = (
@@ -60,10 +60,15 @@ def _describe_meeting(host: str, meeting: Meeting) -> Problem:
             "own. It has not compared the two since its start."
         )
     impact = "The two stores stay apart, and neither has changed. "
+    if meeting.shares_names:
+        impact += (
+            "They have nodes of the same names, as after a start without volumes. Merge them "
+            "before you mount another volume, or the files of the newer store stay behind. "
+        )
     if meeting.must_wait:
         impact += f"{host} is not ready, so that no load balancer mixes them."
     else:
-        impact += f"{host} goes on serving. Let no load balancer mix the two."
+        impact += f"{host} does not stop for this. Let no load balancer mix the two."
     impact = " ".join([*meeting.stores, impact])
     remedies = _REMEDIES
     if meeting.is_silent:

@@ -15,7 +15,6 @@ from dynamo.kernel.model.formats.entries import (
     BOOTSTRAP_PREFIX,
     FIRST_KEY_ENTRY,
     ISSUER_PREFIX,
-    RESTORED_PREFIX,
     RESTRICTED_KEY,
     TRUST_PREFIX,
 )
@@ -42,6 +41,7 @@ KEY = encode_key(StoredKey("", b""))
 DOCS = create(REAL_MS).bucket_id
 ROOT = {ACCESS_KEY_PREFIX + "root": KEY, OWNER_GRANT: b"", BOOTSTRAP_PREFIX + "root": b""}
 MERGE_RECORD = {f"{MERGE_PREFIX}777/{OTHER}": b""}
+MOVED = nodes("a", moved="a")
 ALLOW = {"Effect": "Allow", "Principal": "*"}
 DENY = {"Effect": "Deny", "Principal": "*"}
 
@@ -58,11 +58,15 @@ def grant(key_id, right="read", bucket_id=DOCS, prefix=""):
 
 
 def make_side(lineage, settings=(), entries=(), history="", **evidence):
-    """Return the silent seed REAL, or the store OTHER that was founded without it."""
+    """Return the surviving half REAL of two nodes, or the store OTHER of the emptied one."""
     time_ms = REAL_MS if lineage == REAL else INTERIM_MS
     states = [entry(name, time_ms, content) for name, content in (ROOT | dict(entries)).items()]
     bucket = create(time_ms, history, **{"owner": "root", **dict(settings)})
-    evidence = {"access": KEYS, "founded_s": 1 if lineage == OTHER else None, **evidence}
+    evidence = {
+        "access": KEYS,
+        **({"has_seed": True, **nodes("ab", "b")} if lineage == REAL else nodes("a")),
+        **evidence,
+    }
     return make_store(lineage, [bucket, *states], **evidence)
 
 
@@ -71,8 +75,8 @@ def find_veto(seed, new):
     assert verdict == judge_meeting(new, seed)
     if not isinstance(verdict, Refusal):
         return ""
-    assert verdict.veto.yielding_lineage == OTHER
-    return verdict.describe().partition("a merge would ")[2]
+    assert verdict.established_lineage == REAL
+    return verdict.reason.partition("a merge would ")[2]
 
 
 HARMS = [
@@ -90,11 +94,11 @@ HARMS = [
     ({"entries": {TRUST_PREFIX + "1": b"a"}}, {}, "open 'b' to a rule of single sign-on"),
     ({"entries": {ISSUER_PREFIX: b"a"}}, {"entries": {ISSUER_PREFIX: b"b"}}, "replace a rule"),
     ({"entries": {ADMIN: b"a"}}, {}, "admin tokens"),
-    ({}, {"entries": {ADMIN: b"a", **grant("a", bucket_id=b"x")}}, "admin tokens"),
+    ({}, {"entries": {ADMIN: b"a", **grant("a", bucket_id=b"x")}, **MOVED}, "admin tokens"),
     ({"access": NodeAccess(True, b"a")}, {"access": NodeAccess(True, b"b")}, "admin tokens"),
     ({"access": NodeAccess()}, {}, "open access"),
     ({}, {"entries": grant("a")}, "take 'b' from the access key 'a'"),
-    ({}, {"entries": grant("a", bucket_id=b"")}, "take 'b' from the access key 'a'"),
+    ({}, {"entries": grant("a", bucket_id=b""), **MOVED}, "take 'b' from the access key 'a'"),
     ({}, {"different_keys": frozenset(ROOT)}, "replace the access key 'root'"),
     (
         {"settings": {"acl": "AuthenticatedUsers"}, "entries": grant("a", bucket_id=b"x")},
@@ -136,15 +140,6 @@ def test_a_store_that_has_merged_may_have_files_that_no_member_reports():
     assert "lifecycle setting" in find_veto(seed, merged)
 
 
-@pytest.mark.parametrize(
-    ("entries", "age_s", "is_stand_in"),
-    [({}, 2, True), (MERGE_RECORD, 1, True), (MERGE_RECORD, 2, False)],
-)
-def test_a_merge_with_an_older_store_ends_the_evidence_of_a_founding(entries, age_s, is_stand_in):
-    store = make_side(OTHER, entries=entries, age_s=age_s, founded_s=1)
-    assert isinstance(judge_meeting(make_side(REAL), store), Refusal) != is_stand_in
-
-
 def test_each_withheld_setting_has_been_considered():
     harmless = {"conflicts", "notification"}  # They let nobody read or delete a file.
     vetoed = {name for seed, _, _ in HARMS for name in seed.get("settings", ())}
@@ -159,17 +154,16 @@ def test_a_store_whose_files_are_unknown_may_have_some():
 
 def test_the_files_of_a_deleted_bucket_count():
     states = [play("b", "cd", INTERIM_MS)]
-    new = make_store(OTHER, states, access=KEYS, founded_s=1)
+    new = make_store(OTHER, states, access=KEYS, **nodes("a"))
     assert "open 'b' to" in find_veto(make_side(REAL), new)
 
 
 @pytest.mark.parametrize(
-    ("live_names", "host", "rejoins"), [("bc", 1, True), ("ab", 1, False), ("bc", 9, False)]
+    ("names", "moved", "rejoins"), [("abc", "", True), ("abc", "a", False), ("abcd", "", False)]
 )
-def test_only_members_that_return_to_a_running_majority_are_exempt(live_names, host, rejoins):
-    members = nodes("abc", live_names, {1, 2, 3})
-    cluster = make_side(REAL, {"public": "read"}, has_seed=True, **members)
-    member = make_side(OTHER, founded_s=None, **nodes("a", "a", {host}))
+def test_only_members_that_return_in_place_to_a_majority_are_exempt(names, moved, rejoins):
+    cluster = make_side(REAL, {"public": "read"}, has_seed=True, **nodes(names, "bc"))
+    member = make_side(OTHER, **nodes("a", moved=moved))
     assert bool(find_veto(cluster, member)) != rejoins
 
 
@@ -222,33 +216,3 @@ def test_an_unasked_merge_changes_nobodys_access_to_the_files(first, second, is_
         before, after = (read_settings(t["b"].properties) for t in (new.table.states, merged))
         for name in ("public", "lifecycle"):
             assert after.get(name) in (None, before.get(name))
-
-
-@pytest.mark.parametrize(
-    ("names", "live_names", "hosts", "rejoins"),
-    [("abcd", "bc", {1, 2, 3, 4}, False), ("abc", "bc", {1}, True)],
-    ids=["half is no majority", "the same hosts"],
-)
-def test_the_bounds_of_the_exemption(names, live_names, hosts, rejoins):
-    cluster = make_side(REAL, {"public": "read"}, has_seed=True, **nodes(names, live_names, hosts))
-    member = make_side(OTHER, founded_s=None, **nodes("a", "a", {1}))
-    assert bool(find_veto(cluster, member)) != rejoins
-
-
-def test_the_veto_protects_the_older_store_if_that_one_yields():
-    seed = make_side(OTHER, access=NodeAccess(), founded_s=None)
-    verdict = judge_meeting(seed, make_side(REAL, founded_s=1))
-    assert (verdict.collisions, verdict.veto.yielding_lineage) == ([], REAL)
-
-
-@pytest.mark.parametrize(
-    "entries",
-    [{RESTORED_PREFIX + "1": b"1"}, {BOOTSTRAP_PREFIX + "other": b""}],
-    ids=["restored backup", "other bootstrap key"],
-)
-def test_a_store_that_was_set_up_on_purpose_does_not_yield_to_a_silent_seed(entries):
-    states = [entry(name, INTERIM_MS, content) for name, content in entries.items()]
-    new = make_store(OTHER, [create(INTERIM_MS, n=5), *states], founded_s=1)
-    verdict = judge_meeting(make_side(REAL), new)
-    assert verdict.veto is None
-    assert verdict.describe().startswith("Both have used the bucket 'b'")

@@ -217,9 +217,9 @@ def test_a_blank_cluster_yields_to_the_namesake_of_a_member_as_in_earlier_releas
     assert judge(blank, other) == (OTHER, Terms.BLANK)
 
 
-def judge_return(members, live_names, emptied, uptime_s=0.0, real_age_s=0.0, age_s=0.0):
+def judge_return(members, live_names, emptied, real_age_s=0.0, age_s=0.0):
     """Return True if emptied members with files and settings yield, or False for a refusal."""
-    real = real_store(uptime_s=uptime_s, age_s=real_age_s, **nodes(members, live_names))
+    real = real_store(age_s=real_age_s, **nodes(members, live_names))
     other = make_store(OTHER, [create(INTERIM_MS, n=5)], age_s=age_s, **nodes(emptied))
     verdict = judge(real, other)
     assert verdict in (None, (REAL, Terms.REPLACEMENT))
@@ -242,19 +242,17 @@ def judge_return(members, live_names, emptied, uptime_s=0.0, real_age_s=0.0, age
         ("a", "a", "abc", False),
     ],
 )
-@pytest.mark.parametrize("uptime_s", [0, 10**6])
 def test_members_that_returned_empty_yield_only_to_a_running_majority(
-    members, live_names, emptied, yields, uptime_s
+    members, live_names, emptied, yields
 ):
-    assert judge_return(members, live_names, emptied, uptime_s) == yields
+    assert judge_return(members, live_names, emptied) == yields
 
 
 @pytest.mark.parametrize(
     "meeting", [("ab", "b", "a"), ("abcd", "bc", "a"), ("abcd", "cd", "ab")], ids=str
 )
-@pytest.mark.parametrize(("uptime_s", "yields"), [(61, True), (60, False), (0, False)])
-def test_half_of_the_members_are_enough_if_they_have_run_all_the_while(meeting, uptime_s, yields):
-    assert judge_return(*meeting, uptime_s, age_s=60) == yields
+def test_half_of_the_members_are_enough(meeting):
+    assert judge_return(*meeting)
 
 
 @pytest.mark.parametrize(
@@ -290,7 +288,7 @@ def test_a_clock_that_was_set_back_does_not_make_a_store_yield(age_s, yields):
 
 
 def test_a_slow_clock_on_the_same_hosts_does_not_make_the_real_store_yield():
-    interim = make_store(OTHER, first_start(1), uptime_s=60, **nodes("ab"))
+    interim = make_store(OTHER, first_start(1), **nodes("ab"))
     assert judge(real_store(**nodes("ab")), interim) is None
 
 
@@ -343,8 +341,8 @@ def test_stores_without_a_shared_name_stay_apart_and_a_wide_credential_is_named(
     states = [entry(name, INTERIM_MS, content) for name, content in entries.items()]
     other = make_store(OTHER, [own_bucket(INTERIM_MS), *states])
     refusal = judge_meeting(real, other)
-    assert refusal == Refusal([("credential", credential)] if credential else [])
-    assert (credential or "They share no name") in refusal.describe()
+    assert refusal == Refusal(describe_collisions([("credential", credential)] * bool(credential)))
+    assert (credential or "They share no name") in refusal.reason
     assert judge(real, other, OTHER) == (OTHER, Terms.CONSENT)
 
 
