@@ -275,9 +275,9 @@ def test_an_upgrade_makes_room_for_a_node_that_the_ring_lacks(
 def test_nodes_without_a_ring_can_be_scaled_down_and_get_an_ingress_and_monitoring(
     machine: Machine, start_cluster: StartCluster
 ) -> None:
-    cluster = start_cluster(1)
+    cluster = start_cluster(2)
     install(machine)
-    wait_for_running_pods(cluster, 1)
+    wait_for_running_pods(cluster, 2)
     run_notes(machine, machine.run(f"{UPGRADE} --set nodes=1 {BOOTSTRAP}"))
 
     *_, file, command = read_guide("Ingress")

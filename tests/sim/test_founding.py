@@ -140,6 +140,18 @@ def test_the_log_and_the_command_name_the_silent_seed_and_their_advice_works():
     machines.await_health((1, 2))
 
 
+@pytest.mark.parametrize("seeds", [(1,), (1, 3)], ids=str)
+def test_an_empty_node_that_was_met_can_be_taken_off_the_list_too(seeds):
+    machines = make_fleet(3)
+    for machine in (1, 2):
+        machines.start(machine, seeds=ALL)
+    assert_waiting(machines, (1, 2), silent=3)
+    machines.kill(1, 2)
+    for machine in seeds:
+        machines.start(machine, seeds=seeds)
+    machines.wait_until(lambda: all(map(machines.is_serving, seeds)), "No cluster was founded")
+
+
 def test_one_seed_is_enough_to_join():
     machines = make_fleet(3)
     start(machines, (1,), ())

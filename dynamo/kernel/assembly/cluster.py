@@ -133,12 +133,15 @@ class ClusterParts:
         storage = self._storage
         cluster = settings.cluster
         timings = settings.gossip.settings()
+        members = storage.node_state.saved_members
+        # Nodes that have only waited together for a seed were no cluster, and need not return.
+        has_cluster = storage.node_state.actor or any(member.layout for member in members)
         swim = SwimMachine(
             timings,
             self.identity.member(),
             cluster.name,
             env.fork_rng(),
-            remembered=storage.node_state.saved_members,
+            remembered=members if has_cluster else (),
             addresses=storage.node_state.addresses,
             secret=not cluster.accepts_open,
             reclaims_name=storage.reclaims_name,
