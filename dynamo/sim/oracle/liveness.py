@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import attrs
 
 from dynamo.kernel.interfaces import ClusterView
+from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.sim.world.history import BucketChange
 from dynamo.sim.world.world import World
 
@@ -65,9 +66,15 @@ class LivenessViewTracker:
         ]
 
     def is_seen_down(self, name: str, peer: str) -> bool:
-        """Return True if the node `name` believes that the other one is down."""
+        """Return True if the node `name` believes that the other one is down.
+
+        One that gossips, and that only TCP fails to reach, has no return at which it would ask for
+        its hints.
+        """
         node = self.world.hosts[name].node
-        return node is not None and not is_seen_up(node.view, peer)
+        if node is None or node.view.peers.health(peer) is PeerHealth.UNREACHABLE:
+            return False
+        return not is_seen_up(node.view, peer)
 
     def is_member_since(self, name: str, since: float) -> bool:
         """Return True if the node belongs to the cluster and was first started before `since`."""
