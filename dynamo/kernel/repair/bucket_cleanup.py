@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import attrs
@@ -12,12 +13,14 @@ from dynamo.kernel.background.task import Task
 from dynamo.kernel.events import purged_bucket_set_aside
 from dynamo.kernel.handover.gate import HeldForSnapshots
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
-from dynamo.kernel.model.isolated_writes import CLOCK_SKEW_MS
+from dynamo.kernel.model.isolated_writes import CLOCK_SKEW_MS, has_isolated_write
 from dynamo.kernel.repair.bucket_expiry import RetainedBucketPurger
 from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.repair.stale_purges import StalePurgeGuard
+from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records import set_aside
+from dynamo.kernel.storage.records.hooks import RecordChange
 from dynamo.kernel.storage.records.purge import purge_bucket_records
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.log import make_logger
@@ -76,6 +79,25 @@ class PurgedBucketCleaner(Task):
 
     _failures: dict[bytes, tuple[bytes, str]] = attrs.field(factory=dict)
     """By bucket id, where and why a search failed, until a later one has passed that key."""
+
+    _changed_ids: set[bytes] = attrs.field(factory=set)
+    """The retained buckets that have received an isolated write since their scan was queued."""
+
+    def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:
+        """See `CommitHook`."""
+
+    def after_commit(self, changes: Sequence[RecordChange]) -> None:
+        """Scan a retained bucket again once a hint has brought an isolated write.
+
+        At the purge, the file would be set aside long after the operator has restored its other
+        replicas, and nothing would tell any more that a client has deleted it since.
+        """
+        if retained := self.records.buckets.retained:
+            self._changed_ids.update(
+                bucket_id
+                for bucket_id, _, _, record in changes
+                if bucket_id in retained and has_isolated_write(record)
+            )
 
     def failure_reason(self) -> str:
         return next((reason for _, reason in self._failures.values()), self.expiry.failure_reason)
@@ -189,12 +211,14 @@ class PurgedBucketCleaner(Task):
             for bucket_id, retained in table.retained.items()
         ]
         for bucket_id, name, generation in candidates:
-            if self._queued_generations.get(bucket_id) != generation:
+            has_changed = generation > 0 and bucket_id in self._changed_ids
+            if has_changed or self._queued_generations.get(bucket_id) != generation:
                 self._queued_generations[bucket_id] = generation
                 scanned_generation = read_optional_fact(
                     self.records.engine.view(), SCANNED + bucket_id
                 )
-                if scanned_generation == b"%d" % generation:
+                if scanned_generation == b"%d" % generation and not has_changed:
                     continue
                 barrier = barrier or self.records.in_flight.advance_epoch()
                 self._queue.append(DeletedBucket(name, bucket_id, barrier, generation))
+        self._changed_ids.clear()

@@ -90,6 +90,15 @@ def test_late_writes_become_public_only_after_the_operator_is_told(query):
     assert cluster.list_public() == list(FILES)
     assert "set aside" not in cluster.dynamo("status").output
 
+    if not query:  # The replicas that hints have delivered must not turn up at the purge.
+        assert (
+            cluster.call("DELETE /v1/buckets/docs/objects/payslip0", authorization=other).status
+            < 300
+        )
+        assert cluster.dynamo("bucket purge docs --yes").exit_code == 0, cluster.transcript
+        cluster.run(45)
+        assert "set aside" not in cluster.dynamo("status").output
+
 
 class CodedCluster(RebuildScenarioCluster, CommandedCluster):
     transcript = ""
