@@ -16,7 +16,7 @@ CODED = PlannedBucket("coded", 2, "2+1", is_strict=False)
 JUDGE = "dynamo.kernel.model.store_meeting:judge_meeting"
 MERGE_UNASKED = Edit(
     JUDGE,
-    "Refusal(list_collisions(senior.table.states, junior.table.states))",
+    "Refusal(describe_collisions(list_collisions(senior.table.states, junior.table.states)))",
     "Merge(senior.table, junior.table)",
 )
 OLDER_SETTINGS_WIN = (Edit(JUDGE, "senior.table.lineage == kept_lineage", "True"),)

@@ -145,7 +145,7 @@ def _is_versioned_file_served() -> bool:
     machines.put(1, "docs/old", b"text")
     start_interim(machines)
     machines.create_bucket(2, "docs", conflicts="latest")
-    merge(machines)
+    merge(machines, keep="n1")
     return machines.get(1, "docs/old", r="3").status == 200
 
 

@@ -233,7 +233,8 @@ class CollisionWatch:
     def _observe_stores(self, views: dict[str, Membership]) -> None:
         lineages = {view.layout.lineage for view in views.values()}
         now = self.cluster.world.elapsed()
-        drives = self.checks.read_drives()
+        # A volume that is not mounted belongs to the host's former store.
+        drives = [d for d in self.checks.read_drives() if d.member in self.cluster.drives]
         for lineage in sorted(lineages | self._stores.keys()):
             store = self._stores.setdefault(lineage, _Store())
             members = {host: view for host, view in views.items() if view.layout.lineage == lineage}
