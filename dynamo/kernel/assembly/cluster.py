@@ -134,14 +134,15 @@ class ClusterParts:
         cluster = settings.cluster
         timings = settings.gossip.settings()
         members = storage.node_state.saved_members
-        # Nodes that have only waited together for a seed were no cluster, and need not return.
         has_cluster = storage.node_state.actor or any(member.layout for member in members)
+        if not has_cluster and set(cluster.seeds) <= {settings.advertise.cluster}:
+            members = []  # It has only waited with them, and its operator has made it the first.
         swim = SwimMachine(
             timings,
             self.identity.member(),
             cluster.name,
             env.fork_rng(),
-            remembered=members if has_cluster else (),
+            remembered=members,
             addresses=storage.node_state.addresses,
             secret=not cluster.accepts_open,
             reclaims_name=storage.reclaims_name,

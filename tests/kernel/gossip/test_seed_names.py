@@ -105,6 +105,19 @@ def test_a_peer_that_knows_one_address_of_a_name_does_not_excuse_the_others(monk
         assert f"(at {IPS['n1']}:{CLUSTER_PORT}) has not answered" in node.view.not_joined_reason()
 
 
+def test_a_node_that_has_waited_founds_no_cluster_when_dns_lists_it_alone(dns: list[str]) -> None:
+    cluster = GossipCluster()
+    dns += IPS.values()
+    for name in ("n1", "n2"):
+        cluster.start(name, cluster=SEEDS)
+    cluster.pass_time(5)
+    cluster.nodes["n2"].kill()
+    dns[:] = [IPS["n1"]]
+    node = cluster.start("n1", cluster=SEEDS)
+    cluster.pass_time(30)
+    assert not node.view.layout.version
+
+
 def test_nodes_that_were_alone_in_dns_merge_when_it_changes(dns: list[str]) -> None:
     cluster = GossipCluster()
     for name, ip in IPS.items():
