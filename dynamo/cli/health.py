@@ -191,8 +191,8 @@ def check_cluster(
     pending_work = list_restart_blockers(cluster, drained_processes)
     if pending_work:
         if not any(member["partitions"] for member in members):  # The node has no cluster yet.
-            asked = [member for member in members if member["name"] == cluster["node"]]
-            pending_work = _list_causes(session, cluster, asked) or pending_work
+            own_node = [member for member in members if member["name"] == cluster["node"]]
+            pending_work = _list_causes(session, cluster, own_node) or pending_work
         elif cluster["change"] or any(process["hints"] for process in processes):
             pending_work += _list_causes(session, cluster, members)
         return WaitState(response, escape_control_chars(" ".join(pending_work)))

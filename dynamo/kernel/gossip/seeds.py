@@ -21,7 +21,7 @@ ADDRESSES_MAX = 256
 """Maximum number of addresses used per host name."""
 
 
-class SeedAnswers(NamedTuple):
+class SeedResponses(NamedTuple):
     """Who has answered at a seed."""
 
     names: frozenset[str]
@@ -75,7 +75,7 @@ class SeedResolver:
         """The host names for which no lookup has succeeded yet."""
         return [host for (host, _), addresses in self._resolved.items() if not addresses]
 
-    def match_answers(self, answers: Mapping[str, str]) -> dict[str, SeedAnswers]:
+    def match_responses(self, responders: Mapping[str, str]) -> dict[str, SeedResponses]:
         """Return the answers of each seed as it is configured, from the nodes' names by address.
 
         A node listens in one IP family, so a host name needs an answer at all of its IPv4
@@ -85,15 +85,15 @@ class SeedResolver:
         for seed, resolved in self._resolved.items():
             text = format_address(*seed)
             families: dict[bool, set[str]] = {}
-            for ip, port in () if text in answers else resolved:
+            for ip, port in () if text in responders else resolved:
                 families.setdefault(":" in ip, set()).add(format_address(ip, port))
             family = min(
                 families.values(),
-                key=lambda addresses: len(addresses - answers.keys()),
+                key=lambda addresses: len(addresses - responders.keys()),
                 default={text},
             )
-            names = frozenset(answers[address] for address in family & answers.keys())
-            seeds[text] = SeedAnswers(names, tuple(sorted(family - answers.keys())))
+            names = frozenset(responders[address] for address in family & responders.keys())
+            seeds[text] = SeedResponses(names, tuple(sorted(family - responders.keys())))
         return seeds
 
     def start(self) -> None:

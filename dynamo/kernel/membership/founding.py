@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import attrs
 
-from dynamo.kernel.gossip.seeds import SeedAnswers, SeedResolver
+from dynamo.kernel.gossip.seeds import SeedResolver, SeedResponses
 from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.identity import NodeIdentity
@@ -73,7 +73,7 @@ class FoundingGuard:
         aliases = {seed for hello in self._list_hellos() for seed in hello.requester_seeds}
         return tuple(
             seed if addresses == (seed,) else f"{seed} (at {', '.join(addresses)})"
-            for seed, (names, addresses) in self._match_answers().items()
+            for seed, (names, addresses) in self._match_responses().items()
             # The peer may know fewer addresses of that name than this node does.
             if addresses and not (seed in aliases and len(addresses) == 1 and not names)
         )
@@ -82,16 +82,16 @@ class FoundingGuard:
         """Return the seeds that lead to one node alone. Only empty nodes need to know."""
         if self._has_store:
             return ()
-        answers = SeedAnswers(frozenset([name]), ())
-        return tuple(seed for seed, found in self._match_answers().items() if found == answers)
+        seeds = self._match_responses()
+        return tuple(seed for seed in seeds if seeds[seed] == SeedResponses(frozenset([name]), ()))
 
-    def _match_answers(self) -> dict[str, SeedAnswers]:
+    def _match_responses(self) -> dict[str, SeedResponses]:
         peers = {n: p for n, p in self._peers.by_name.items() if p.health.has_handshake}
         other_seeds = self._swim.seeds
-        answers = {a: self._peers.name for a in self._seeds.addresses if a not in other_seeds}
-        answers |= {address: name for address, name in other_seeds.items() if name in peers}
-        answers |= {peer.member.address: name for name, peer in peers.items()}
-        return self._seeds.match_answers(answers)
+        responders = {a: self._peers.name for a in self._seeds.addresses if a not in other_seeds}
+        responders |= {address: name for address, name in other_seeds.items() if name in peers}
+        responders |= {peer.member.address: name for name, peer in peers.items()}
+        return self._seeds.match_responses(responders)
 
     def _list_hellos(self) -> list[NodeInfo]:
         peers = self._peers.by_name.values()
@@ -132,11 +132,11 @@ class FoundingGuard:
     def _find_reported_seeds(self) -> dict[str, set[str]]:
         """Return the peers' silent seeds, except those that have answered this node."""
         hellos = self._list_hellos()
-        answered = {self._swim.me.address, *(hello.cluster for hello in hellos)}
+        known_addresses = {self._swim.me.address, *(hello.cluster for hello in hellos)}
         seeds: dict[str, set[str]] = {}
         for hello in hellos:
             for seed in hello.silent_seeds:
-                if seed.partition(" ")[0] not in answered:
+                if seed.partition(" ")[0] not in known_addresses:
                     seeds.setdefault(seed, set()).add(host_of(hello.name))
         return seeds
 

@@ -445,8 +445,10 @@ class SimulatedOperator:
                 yield Fix(f"delete {write}", advice.names(repr(str(write.file))), discard)
         # Delete no more files until the previous deletes have freed their space.
         if self._list_full_members() and not self.describe_unfreed():
-            lacks_space = advice.has_code(*SPACE_PROBLEMS) or any(map(advice.names, SPACE_MESSAGES))
-            yield Fix("free space", lacks_space, self._free_space)
+            is_short_of_space = advice.has_code(*SPACE_PROBLEMS) or any(
+                map(advice.names, SPACE_MESSAGES)
+            )
+            yield Fix("free space", is_short_of_space, self._free_space)
 
     def _discard(self, write: Write) -> bool:
         cluster = self.cluster
