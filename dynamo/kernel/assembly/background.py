@@ -95,7 +95,6 @@ class BackgroundTasks:
         self.index_maintenance = IndexMaintenance(records, poll_s)
         expiry = RetainedBucketPurger(buckets, records, storage.disk.health)
         self.bucket_cleanup = PurgedBucketCleaner(records, isolated, expiry, guard)
-        records.hooks.append(self.bucket_cleanup)
         self.purge_rounds = PurgeRounds(view, clock, Random(rng.randbytes(16)), hold, view.peers)
         self.tombstone_collector = TombstoneCollector(
             view, records, self.purge_rounds, cluster.agreed_clock, self._tombstone_keepers

@@ -83,6 +83,9 @@ class PurgedBucketCleaner(Task):
     _changed_ids: set[bytes] = attrs.field(factory=set)
     """The retained buckets that have received an isolated write since their scan was queued."""
 
+    def __attrs_post_init__(self) -> None:
+        self.records.hooks.append(self)
+
     def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:
         """See `CommitHook`."""
 
