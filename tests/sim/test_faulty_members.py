@@ -100,6 +100,7 @@ def test_buckets_and_keys_change_within_two_seconds_and_the_bad_member_follows(k
 @pytest.mark.parametrize("kind", [*FAULTS, *DISK_FAULTS, "pause"])
 def test_a_node_joins_while_a_member_is_bad(kind: str) -> None:
     world = founded(3, 1)
+    world.run_for(0.1)  # The last replica is stored.
     faults = inject(world, kind, "n3")
     world.start("n4")
     until(world, lambda: ring_of(world, "n4") == ("n1", "n2", "n3", "n4"), 45.0)
@@ -123,13 +124,18 @@ def test_a_node_joins_only_when_its_own_port_is_open(kind: str) -> None:
 
 
 @pytest.mark.parametrize("closed", ["n1", "n3"])
-def test_a_cluster_is_bootstrapped_without_a_node_whose_port_is_closed(closed: str) -> None:
+def test_a_first_start_waits_for_a_closed_port_only_if_it_is_that_of_a_seed(closed: str) -> None:
     world = World(5, 3, settings={"cluster": {"partitions": 16}})
     for name in world.names:
         world.start(name)
     faults = inject(world, "port_closed", closed)
-    until(world, lambda: len(ring_of(world, "n2")) >= 2 and world.node("n2").view.joined, 20.0)
-    finish(world, world.node("n2").coordinator.put_bucket("b", BucketProperties()))
+    address = world.node(closed).config.advertise.cluster
+    if address in world.node("n2").config.cluster.seeds:
+        world.run_for(20.0)
+        assert f"The seed {address} has not answered" in world.node("n2").view.not_joined_reason()
+    else:
+        until(world, lambda: len(ring_of(world, "n2")) >= 2 and world.node("n2").view.joined, 20.0)
+        finish(world, world.node("n2").coordinator.put_bucket("b", BucketProperties()))
     faults.heal()
     until(world, lambda: all(ring_of(world, n) == tuple(world.names) for n in world.names), 20.0)
 
