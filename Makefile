@@ -113,6 +113,7 @@ test-changed: $(STAMP) ## both tiers for the packages that differ from a commit 
 
 test-repetitions: $(STAMP)
 	@$(MAKE) --no-print-directory --jobs=2 MARKERS=repetition offline live
+	@$(MAKE) --no-print-directory test-clients ARGS="-m repetition"
 
 test-release: $(STAMP) ## every test, with all earlier releases and all seeds: before a release
 	@rm -rf build/release; status=0; \
@@ -171,7 +172,7 @@ test-newest: install-newest ## the storage, configuration and start-up tests on 
 		tests/features/deliveries/test_http_client.py
 
 test-clients: $(CLIENTS)/.installed ## real S3 clients against a cluster, over HTTP and TLS (ARGS="-k rclone")
-	$(CLIENTS)/bin/python $(PYTEST) tests/clients $(ARGS)
+	$(CLIENTS)/bin/python $(PYTEST) tests/clients -m "not repetition" $(ARGS)
 
 test-deploy: $(STAMP) $(DEPLOY_TOOLS)/.installed ## the image, Compose, the unit and the chart, with Podman, as root (ARGS="-k chart")
 	PATH="$(abspath $(DEPLOY_TOOLS))/bin:$$PATH" $(BIN)/python $(PYTEST) tests/deploy $(ARGS)
@@ -300,5 +301,10 @@ $(CLIENTS)/.installed: $(STAMP) tests/clients/requirements.txt tests/clients/pac
 			minio-server=2025.01.20 minio-client=2025.08.13.08.35.41 garage=2.2.0 seaweedfs=4.18 \
 			opentofu=1.11.5 \
 			&& ln -s $(addprefix ../stores/bin/,minio mc garage weed tofu) $(CLIENTS)/bin; \
+		for release in 2024.02.06 2023.08.23; do \
+			micromamba create --quiet --yes --prefix $(abspath $(CLIENTS))/minio-$$release \
+				--channel conda-forge minio-server=$$release \
+				&& ln -s ../minio-$$release/bin/minio $(CLIENTS)/bin/minio-$$release; \
+		done; \
 	fi; \
 	touch $@

@@ -19,8 +19,13 @@ import pytest
 from tests.clients.s3_server import run
 from tests.support.fork_server import die_with_parent
 from tests.support.processes import free_ports
+from tests.support.random_seeds import repetition
 
 START_S = 60.0
+
+NEWEST_MINIO = "2025.01.20"
+MINIO_RELEASES = (NEWEST_MINIO, "2024.02.06", repetition("2023.08.23"))
+"""The parameters of a test that runs with each release that the Makefile installs."""
 
 
 class RealStore(NamedTuple):
@@ -74,10 +79,11 @@ def _running(log: Path, ready: bytes, *command: str, env: Mapping[str, str] = {}
 
 
 @contextmanager
-def run_minio(folder: Path) -> Iterator[RealStore]:
-    """Run a MinIO that offers SSE-S3."""
+def run_minio(folder: Path, release: str = NEWEST_MINIO) -> Iterator[RealStore]:
+    """Run a MinIO that offers SSE-S3. It uses TLS if `folder` has its certificate in `certs`."""
     (port,) = free_ports(1)
-    store = RealStore(f"http://127.0.0.1:{port}", "admin", "the-password")
+    scheme = "https" if (folder / "certs/public.crt").exists() else "http"
+    store = RealStore(f"{scheme}://127.0.0.1:{port}", "admin", "the-password")
     env = {
         "MINIO_ROOT_USER": store.key_id,
         "MINIO_ROOT_PASSWORD": store.secret,
@@ -86,7 +92,8 @@ def run_minio(folder: Path) -> Iterator[RealStore]:
         "MINIO_UPDATE": "off",
     }
     options = ("--address", f"127.0.0.1:{port}", "--certs-dir", str(folder / "certs"))
-    command = ("minio", "server", str(folder / "data"), *options)
+    program = "minio" if release == NEWEST_MINIO else f"minio-{release}"
+    command = (program, "server", str(folder / "data"), *options)
     with _running(folder / "log", b"API: http", *command, env=env):
         yield store
 
