@@ -18,6 +18,8 @@ still recognizes a lost disk when its cluster turns up, however often it has res
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 import attrs
 
 from dynamo.kernel.gossip.seeds import SeedResolver, SeedResponses
@@ -25,7 +27,7 @@ from dynamo.kernel.gossip.swim.machine import SwimMachine
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.peer_table import PeerTable
-from dynamo.kernel.wire.node_info import NodeInfo
+from dynamo.kernel.wire.node_info import NodeInfo, SilentSeed
 from dynamo.text.phrases import format_names
 
 _AWAITS_CLUSTER = (
@@ -66,13 +68,13 @@ class FoundingGuard:
     def _has_seeds(self) -> bool:
         return bool(self._swim.seeds or self._seeds.unresolved)
 
-    def list_silent_seeds(self) -> tuple[str, ...]:
+    def list_silent_seeds(self) -> tuple[SilentSeed, ...]:
         """Return this node's own seeds that have not answered. None counts once it has a store."""
         if self._has_store:
             return ()
         aliases = {seed for hello in self._list_hellos() for seed in hello.requester_seeds}
         return tuple(
-            seed if addresses == (seed,) else f"{seed} (at {', '.join(addresses)})"
+            SilentSeed(seed, addresses)
             for seed, (names, addresses) in self._match_responses().items()
             # The peer may know fewer addresses of that name than this node does.
             if addresses and not (seed in aliases and len(addresses) == 1 and not names)
@@ -120,7 +122,7 @@ class FoundingGuard:
             )
         return " ".join(sentences)
 
-    def _find_silent_seeds(self) -> dict[str, set[str]]:
+    def _find_silent_seeds(self) -> dict[SilentSeed, set[str]]:
         """Return the seeds for which this node waits, each with the hosts that list it."""
         if self._has_store or not self._has_seeds:
             return {}
@@ -129,18 +131,25 @@ class FoundingGuard:
             seeds.setdefault(seed, set()).add(host_of(self._peers.name))
         return seeds
 
-    def _find_reported_seeds(self) -> dict[str, set[str]]:
+    def _find_reported_seeds(self) -> dict[SilentSeed, set[str]]:
         """Return the peers' silent seeds, except those that have answered this node."""
         hellos = self._list_hellos()
         known_addresses = {self._swim.me.address, *(hello.cluster for hello in hellos)}
-        seeds: dict[str, set[str]] = {}
+        seeds: dict[SilentSeed, set[str]] = {}
         for hello in hellos:
-            for seed in hello.silent_seeds:
-                if seed.partition(" ")[0] not in known_addresses:
-                    seeds.setdefault(seed, set()).add(host_of(hello.name))
+            for silent in hello.silent_seeds:
+                if silent.seed not in known_addresses:
+                    seeds.setdefault(silent, set()).add(host_of(hello.name))
         return seeds
 
 
-def _describe_silence(seeds: dict[str, set[str]]) -> str:
-    noun, verb = ("seed", "has") if len(seeds) == 1 else ("seeds", "have")
-    return f"The {noun} {format_names(seeds)} {verb} not answered."
+def _describe_silence(seeds: Collection[SilentSeed]) -> str:
+    names = format_names(map(_describe_seed, seeds))
+    subject = f"The seed {names} has" if len(seeds) == 1 else f"The seeds {names} have"
+    return f"{subject} not answered."
+
+
+def _describe_seed(silent: SilentSeed) -> str:
+    if silent.addresses == (silent.seed,):
+        return silent.seed
+    return f"{silent.seed} (at {', '.join(silent.addresses)})"

@@ -31,6 +31,16 @@ class DiskSpace(msgspec.Struct, frozen=True, omit_defaults=True):
     """Free inodes, of which each chunk file needs one. 0 if the file system has no inode limit."""
 
 
+class SilentSeed(msgspec.Struct, frozen=True):
+    """A seed that has not answered a node without a store."""
+
+    seed: str
+    """As it is configured."""
+
+    addresses: tuple[str, ...]
+    """Those at which nobody has answered. A name that does not resolve is its own address."""
+
+
 class NodeInfo(msgspec.Struct, frozen=True):
     """The JSON body of `GET /peer/hello`.
 
@@ -155,11 +165,8 @@ class NodeInfo(msgspec.Struct, frozen=True):
     is_compacting: bool = False
     """True while the node compacts its database, or asks whether it may."""
 
-    silent_seeds: tuple[str, ...] = ()
-    """The seeds for which the node waits before it founds a cluster.
-
-    Each is as configured. The silent addresses of a host name follow it after a space.
-    """
+    silent_seeds: tuple[SilentSeed, ...] = ()
+    """The seeds for which the node waits before it founds a cluster."""
 
     requester_seeds: tuple[str, ...] = ()
     """Those of its seeds at which the requesting member has answered, while it has no cluster."""
