@@ -6,7 +6,7 @@ output, which may include untrusted names.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 
 NAMES_MAX = 5
@@ -62,6 +62,12 @@ def format_names(names: Iterable[str]) -> str:
     if len(words) > NAMES_MAX:
         words = [*words[: NAMES_MAX - 1], f"{len(words) - NAMES_MAX + 1} others"]
     return _join_words(words)
+
+
+def format_store_name(hosts: Collection[str], other_hosts: Collection[str], running: str) -> str:
+    """Name one of two stores by its hosts, and by a running one if the other has the same."""
+    suffix = f" (where {running} runs)" if set(hosts) == set(other_hosts) else ""
+    return format_names(hosts) + suffix
 
 
 def _join_words(words: Sequence[str]) -> str:

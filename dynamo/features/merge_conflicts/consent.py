@@ -63,7 +63,7 @@ class MergeConsentService:
     async def preview(self, keep: str, address: str) -> MergePreview:
         encounter = await self._read_stores(address)
         preview = self._describe(encounter, _decide(encounter, keep) if keep else None)
-        preview.stores = [await self._view.meetings.describe(party) for party in encounter]
+        preview.stores = await self._view.meetings.describe_stores(encounter)
         return preview
 
     async def consent(self, keep: str, address: str) -> MergePreview:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from shlex import quote
+from shlex import join
 
 import click
 
 from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
-from dynamo.text.phrases import escape_control_chars, format_names
+from dynamo.text.phrases import escape_control_chars, format_store_name
 
 PATH = "/v1/cluster/merge"
 
@@ -38,18 +38,18 @@ def command(
     if session.as_json and (dry_run or not keep):
         session.print_response(response)
         return
-    stores = [preview["hosts"], preview["other_hosts"]]
+    hosts, other_hosts, choices = preview["hosts"], preview["other_hosts"], preview["choices"]
     lines = [
-        f"The store of {format_names(stores[0])} collides with that of {format_names(stores[1])}.",
+        f"The store of {format_store_name(hosts, other_hosts, choices[0])} collides with that of "
+        f"{format_store_name(other_hosts, hosts, choices[1])}.",
         preview["collisions"],
         *preview.get("stores", ()),
     ]
     if keep:
-        lines += [
-            "",
-            f"The settings and credentials of {format_names(preview['kept_hosts'])} stay.",
-        ]
-        if keep not in preview["kept_hosts"]:
+        kept_hosts = preview["kept_hosts"]
+        kept = format_store_name(kept_hosts, other_hosts if kept_hosts == hosts else hosts, keep)
+        lines += ["", f"The settings and credentials of {kept} stay."]
+        if keep not in kept_hosts:
             lines.append(f"{keep} runs in that store, but has not joined its ring yet.")
         lines += [f"  {effect}" for effect in preview["effects"]]
         if preview["omitted_effects"]:
@@ -58,7 +58,9 @@ def command(
         lines += ["", f"They cannot merge. {preview['obstacle']}"]
     else:
         lines += ["", "Name the store whose settings and credentials stay:"]
-        lines += [f"  dynamo merge --keep {quote(host)}" for host in preview["choices"]]
+        options = ["--with", address] if address else []
+        options += ["--node", session.node] if session.node else []
+        lines += [f"  dynamo merge {join(['--keep', host, *options])}" for host in choices]
     for line in lines:
         click.echo(escape_control_chars(line), err=session.as_json)
     if keep and not dry_run:

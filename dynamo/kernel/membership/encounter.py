@@ -28,7 +28,7 @@ from dynamo.kernel.model.table_merge import ClusterTable
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.wire.control_messages import LayoutRead
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.text.phrases import format_count, format_names, render_duration
+from dynamo.text.phrases import format_count, format_names, format_store_name, render_duration
 
 TIMEOUT_S = 2.0
 
@@ -56,7 +56,7 @@ class Party:
         """All names by which an operator may mean this store."""
         return self.store.names | self.running_hosts | {self.host}
 
-    def describe(self, hellos: Sequence[NodeInfo]) -> str:
+    def describe(self, hellos: Sequence[NodeInfo], other: Party) -> str:
         """Return the facts by which an operator knows the store. `hellos` are its members'."""
         store = self.store
         buckets = [n for n, s in store.table.states.items() if s.exists and not s.is_system_entry]
@@ -64,9 +64,10 @@ class Party:
         files = format_count(ceil(sum(hello.objects for hello in hellos) / copies), "file")
         if silent := store.names.union(m.name for m in self.members) - {h.name for h in hellos}:
             files += f" (no answer from {format_names(silent)})"
+        name = format_store_name(store.names, other.store.names, self.host)
         return (
-            f"The store of {format_names(store.names)} {self._describe_age()}, and has about "
-            f"{files}. Its buckets: {format_names(map(repr, buckets)) or 'none'}."
+            f"The store of {name} {self._describe_age()}, and has about {files}. "
+            f"Its buckets: {format_names(map(repr, buckets)) or 'none'}."
         )
 
     def _describe_age(self) -> str:

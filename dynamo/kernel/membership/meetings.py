@@ -38,6 +38,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from itertools import permutations
 from typing import Any, Protocol
 
 import attrs
@@ -266,13 +267,16 @@ class StoreMeetings:
         state = self._view.gossip.state(hello.cluster)
         return await read_encounter(self._identity, self._view.merger, state, peer, hello)
 
-    async def describe(self, party: Party) -> str:
-        """Count a store's files, and describe it for an operator."""
+    async def describe_stores(self, encounter: Encounter) -> list[str]:
+        """Count the files of both stores, and describe each for an operator."""
+        return [await self._describe_store(*parties) for parties in permutations(encounter)]
+
+    async def _describe_store(self, party: Party, other: Party) -> str:
         others = (m for m in party.members if m.is_running and m.name != party.hello.name)
         dial = self._view.dial_anonymously
         calls = {m.name: Deferred.fromCoroutine(dial(m.address).hello(TIMEOUT_S)) for m in others}
         hellos, _ = await gather_replies(self._identity.clock, calls, TIMEOUT_S)
-        return party.describe([party.hello, *hellos.values()])
+        return party.describe([party.hello, *hellos.values()], other)
 
     async def merge(self, encounter: Encounter, merge: Merge) -> None:
         """Store a decided merge, and let the members of both stores join each other."""
@@ -341,7 +345,7 @@ class StoreMeetings:
             self._add_evidence(other, own, remote, local),
         )
         if meeting.was_refused and isinstance(verdict, Refusal):
-            meeting.stores = [await self.describe(party) for party in encounter]
+            meeting.stores = await self.describe_stores(encounter)
         if self._stopped or self.by_address.get(meeting.address) is not meeting:
             return None
         if not isinstance(verdict, Refusal):

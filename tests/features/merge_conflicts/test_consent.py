@@ -135,6 +135,25 @@ def test_a_node_outside_its_ring_names_its_own_store(store, monkeypatch):
     assert newcomer.buckets.get("docs").properties.public is None
 
 
+def test_stores_with_the_same_hosts_are_told_apart_by_a_running_one(store, monkeypatch):
+    add_used_node(store, "n4")
+    meetings = type(store.cluster.nodes["n1"].view.meetings)
+    read_stores = meetings.read_stores
+
+    async def read_changed_stores(*arguments):
+        ring = {"names": frozenset(["n1", "n4"]), "hosts": frozenset([1, 4])}
+        parties = await read_stores(*arguments)
+        return Encounter(*(attrs.evolve(p, store=attrs.evolve(p.store, **ring)) for p in parties))
+
+    monkeypatch.setattr(meetings, "read_stores", read_changed_stores)
+    first, second = (f"n1 and n4 (where {host} runs)" for host in ("n1", "n4"))
+    preview = store.succeed("merge --keep n4 --dry-run").output
+    assert f"The store of {first} collides with that of {second}." in preview
+    assert f"\nThe store of {first} is " in preview
+    assert f"\nThe store of {second} is " in preview
+    assert f"credentials of {second} stay." in preview
+
+
 def test_the_status_of_the_refused_node_names_the_ways_out():
     store = CommandedS3Cluster(1, bootstrap={"buckets": ["docs"]})
     cluster = store.cluster
@@ -158,7 +177,10 @@ def test_one_of_several_stores_is_chosen_by_its_address(store):
         add_used_node(store, name)
     address = store.cluster.address("n5")
     assert address in store.dynamo("merge --keep n1 --yes").output
-    assert "that of n5" in store.succeed(f"merge --with {address}").output
+    options = f"--with {address} --node n1.test:8001"
+    preview = store.succeed(f"merge {options}").output
+    assert "that of n5" in preview
+    assert f"  dynamo merge --keep n1 {options}\n  dynamo merge --keep n5 {options}\n" in preview
     assert "No running store at" in store.dynamo("merge --with 10.0.0.9:7000").output
 
 
