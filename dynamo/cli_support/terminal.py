@@ -139,3 +139,8 @@ def _start_bar(in_bytes: bool) -> Any:
     display.add_task("")
     display.start()
     return display
+
+
+def print_message(message: str) -> None:
+    """Print untrusted text to stderr, escaping control characters."""
+    click.echo(escape_control_chars(message), err=True)

@@ -36,6 +36,7 @@ Events and replication to other stores:
     feed                the change feed of a bucket
     deliveries          at-least-once delivery of that feed to webhooks and mirrors
     webhooks            S3 event notifications over HTTP
+    s3_client           the client for other S3 stores, which migrations use too
     mirrors             asynchronous replication of a bucket to another S3 store
 
 Hardware and capacity:
@@ -49,6 +50,7 @@ Hardware and capacity:
 Backup and recovery:
 
     backup              online backup and restore of a whole cluster
+    record_transfer     moves records between a command and the cluster, for both of these
     migration           copies buckets and users from MinIO or another S3 store
     snapshots           the hold under which an operator takes disk snapshots
     rebuild             automatic eviction of a node or disk that stays down

@@ -17,6 +17,18 @@ from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
 from dynamo.features.migration.engine.target import with_crc
 from dynamo.features.migration.rules import protocol as migration
 from dynamo.features.migration.rules.state import SourceIdentity
+from dynamo.features.record_transfer.rules.protocol import (
+    SEGMENT_BYTES,
+    ContentWanted,
+    ListedRecords,
+    ListingWanted,
+    RecordsToRestore,
+    RecordsWanted,
+    SegmentToStore,
+    SegmentUpload,
+    UploadWanted,
+    frame,
+)
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.merge_conflicts import NO_FACTS, combine_buckets
@@ -56,35 +68,33 @@ def make_site(folder: Path) -> Site:
 
 def back_up_and_restore(send: Send) -> None:
     def post(route: str, request: msgspec.Struct, returns: Any = None, content: bytes = b"") -> Any:
-        body = send("POST", f"/v1/backup/{route}", protocol.frame(request) + content)
+        body = send("POST", f"/v1/backup/{route}", frame(request) + content)
         return body if returns is None else msgspec.msgpack.decode(body, type=returns)
 
     (saved,) = msgspec.msgpack.decode(send("GET", "/v1/backup/catalog", b""), type=Catalog).buckets
     source = saved.name, saved.id
     post("catalog", protocol.CatalogWanted())
     post("changes", protocol.ChangesWanted(*source))
-    (record,) = post("listing", protocol.ListingWanted(*source), protocol.ListedRecords).records
+    (record,) = post("listing", ListingWanted(*source), ListedRecords).records
     name, (version,) = (record.key, record.version_id), record.versions
-    post("records", protocol.RecordsWanted(*source, [name]))
-    wanted = protocol.ContentWanted(*source, *name, version.stamp, version.etag, 0, version.size)
+    post("records", RecordsWanted(*source, [name]))
+    wanted = ContentWanted(*source, *name, version.stamp, version.etag, 0, version.size)
     assert post("content", wanted) == CONTENT
     assert post("verify", wanted, bool)
 
     post("entries", protocol.EntriesToRestore())
     renamed = msgspec.structs.replace(saved, name="restored")
     target = "restored", post("buckets", protocol.BucketToRestore(renamed), SavedBucket).id
-    post("files", protocol.RecordsToRestore(*target, []))
-    upload = post(
-        "uploads", protocol.UploadWanted(*target, "file", "0" * 32), protocol.SegmentUpload
-    )
-    segment = protocol.SegmentToStore(*target, "file", upload.id, 1)
-    post("segments", segment, content=bytes(protocol.SEGMENT_BYTES))
+    post("files", RecordsToRestore(*target, []))
+    upload = post("uploads", UploadWanted(*target, "file", "0" * 32), SegmentUpload)
+    segment = SegmentToStore(*target, "file", upload.id, 1)
+    post("segments", segment, content=bytes(SEGMENT_BYTES))
     post("finish", protocol.BucketToFinish(*target, {}))
 
 
 def migrate(send: Send) -> None:
     def post(route: str, request: msgspec.Struct, content: bytes = b"") -> bytes:
-        return send("POST", f"/v1/migrations/{route}", protocol.frame(request) + content)
+        return send("POST", f"/v1/migrations/{route}", frame(request) + content)
 
     settings = migration.SourceSettings()
     source = SourceIdentity("http://minio.test")

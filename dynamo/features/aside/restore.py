@@ -28,8 +28,8 @@ from dynamo.errors import (
 )
 from dynamo.features.aside import rules
 from dynamo.features.aside.messages import AsideRead, AsideResolve
-from dynamo.features.backup.export import majority_quorum_options
 from dynamo.features.object_lock.rules import lock_reason
+from dynamo.features.record_transfer.export import majority_quorum_options
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult, Upload
 from dynamo.kernel.coordinator.version_import import VersionImport

@@ -5,65 +5,52 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial
-from typing import TypeVar, cast
+from typing import cast
 
 import attrs
-import msgspec
 
 from dynamo.errors import (
     AccessDenied,
-    BadRequest,
-    DynamoError,
     MissingChunks,
-    NoSuchBucket,
     OperationRefused,
     TooLarge,
 )
 from dynamo.features.access.permissions import access_of
 from dynamo.features.backup.catalog import CatalogService
-from dynamo.features.backup.export import CONTENT_MISSING, BucketExporter
-from dynamo.features.backup.ingest import BodySection, RecordImporter
 from dynamo.features.backup.rules import protocol
 from dynamo.features.feed.rules.changes import PositionExpired
+from dynamo.features.record_transfer.export import CONTENT_MISSING, BucketExporter
+from dynamo.features.record_transfer.ingest import RecordImporter
+from dynamo.features.record_transfer.routes import (
+    BINARY_BODY,
+    BINARY_HEADERS,
+    check_name,
+    describe_binary_response,
+    describe_binary_route,
+    encode_response,
+    read_params,
+)
+from dynamo.features.record_transfer.rules.protocol import (
+    SEGMENT_BYTES,
+    ContentWanted,
+    ListingWanted,
+    OfBucket,
+    RecordsToRestore,
+    RecordsWanted,
+    SegmentToStore,
+    UploadWanted,
+)
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import (
     FILE_WRITE,
     READ_ONLY,
-    ResponseSpec,
-    RouteDescription,
     describe,
 )
 from dynamo.http.routes import ApiRoutes
-from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.names import check_key
 from dynamo.rest.bucket_editor import BucketEditor
-from dynamo.rest.object_response import Binary
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
-
-T = TypeVar("T")
-
-BINARY_BODY = {protocol.MEDIA_TYPE: Binary}
-_HEADERS = [(b"Content-Type", protocol.MEDIA_TYPE.encode()), (b"Cache-Control", b"no-store")]
-
-
-def describe_binary_response(command: str) -> dict[int, ResponseSpec]:
-    return {200: ResponseSpec(BINARY_BODY, f"A binary response for `dynamo {command}`.")}
-
-
-def describe_binary_route(
-    command: str, *errors: type[DynamoError] | OperationRefused, unaudited: str = ""
-) -> RouteDescription:
-    """Describe a route through which a subcommand of `dynamo` works on a bucket."""
-    return describe(
-        "Backups",
-        balancing="once",
-        body=BINARY_BODY,
-        responses=describe_binary_response(command),
-        errors=(NoSuchBucket, *errors),
-        unaudited=unaudited,
-    )
-
 
 _RESPONSES = describe_binary_response("backup")
 _describe_route = partial(describe_binary_route, "backup")
@@ -122,7 +109,7 @@ class BackupApi:
     @_describe_route(unaudited=READ_ONLY)
     async def list_records(self, request: Request) -> HttpResponse:
         """List files with all their versions and siblings."""
-        params = await read_params(request, protocol.ListingWanted)
+        params = await read_params(request, ListingWanted)
         source = await self._open_source(params)
         return encode_response(await source.list_records(params.after, params.until))
 
@@ -130,7 +117,7 @@ class BackupApi:
     @_describe_route(unaudited=READ_ONLY)
     async def read_records(self, request: Request) -> HttpResponse:
         """Read the content of small files, and the chunk digests of large ones."""
-        params = await read_params(request, protocol.RecordsWanted)
+        params = await read_params(request, RecordsWanted)
         for name in params.names:
             check_name(*name)
         source = await self._open_source(params)
@@ -144,7 +131,7 @@ class BackupApi:
     )
     async def read_content(self, request: Request) -> None:
         """Read a byte range of a large file as stored, without decrypting it."""
-        params = await read_params(request, protocol.ContentWanted)
+        params = await read_params(request, ContentWanted)
         check_name(params.key, params.version_id)
         source = await self._open_source(params)
         length_header = (b"Content-Length", b"%d" % (params.stop - params.start))
@@ -154,7 +141,7 @@ class BackupApi:
             ) as pieces:
                 async for piece in pieces:
                     if not request.startedWriting:
-                        request.begin(200, [*_HEADERS, length_header])
+                        request.begin(200, [*BINARY_HEADERS, length_header])
                     await request.send(piece)
         except MissingChunks:
             raise OperationRefused("missing", CONTENT_MISSING) from None
@@ -165,10 +152,10 @@ class BackupApi:
     )
     async def verify_content(self, request: Request) -> HttpResponse:
         """Check that a byte range of a large file is readable, without sending it."""
-        params = await read_params(request, protocol.ContentWanted)
+        params = await read_params(request, ContentWanted)
         check_name(params.key, params.version_id)
-        if params.stop - params.start > protocol.SEGMENT_BYTES:
-            raise TooLarge("range", protocol.SEGMENT_BYTES)
+        if params.stop - params.start > SEGMENT_BYTES:
+            raise TooLarge("range", SEGMENT_BYTES)
         source = await self._open_source(params)
         return encode_response(await source.is_readable(params))
 
@@ -197,7 +184,7 @@ class BackupApi:
     @_describe_route(unaudited=FILE_WRITE)
     async def restore_records(self, request: Request) -> HttpResponse:
         """Restore files with their original timestamps and version ids."""
-        params = await read_params(request, protocol.RecordsToRestore)
+        params = await read_params(request, RecordsToRestore)
         for record in params.records:
             check_name(record.key, record.version_id)
         target = await self._open_target(params)
@@ -207,7 +194,7 @@ class BackupApi:
     @_describe_route(unaudited=FILE_WRITE)
     async def find_upload(self, request: Request) -> HttpResponse:
         """Start or resume the segmented restore of a very large file."""
-        params = await read_params(request, protocol.UploadWanted)
+        params = await read_params(request, UploadWanted)
         check_key(params.key)
         target = await self._open_target(params)
         return encode_response(await target.find_upload(params))
@@ -216,7 +203,7 @@ class BackupApi:
     @_describe_route(unaudited=FILE_WRITE)
     async def store_segment(self, request: Request) -> HttpResponse:
         """Store a segment of a very large file."""
-        params = await read_params(request, protocol.SegmentToStore)
+        params = await read_params(request, SegmentToStore)
         check_key(params.key)
         target = await self._open_target(params)
         await target.store_segment(params, request.body)
@@ -232,34 +219,9 @@ class BackupApi:
             await self.catalog.finish_bucket(params)
         return encode_response(None)
 
-    async def _open_source(self, params: protocol.OfBucket) -> BucketExporter:
+    async def _open_source(self, params: OfBucket) -> BucketExporter:
         return BucketExporter(self.catalog.coordinator, await self.catalog.find_bucket(params))
 
-    async def _open_target(self, params: protocol.OfBucket) -> RecordImporter:
+    async def _open_target(self, params: OfBucket) -> RecordImporter:
         self.catalog.coordinator.replicas.require_joined()
         return RecordImporter(self.catalog.coordinator, await self.catalog.find_bucket(params))
-
-
-async def read_params(request: Request, struct_type: type[T]) -> T:
-    """Decode the length-prefixed struct at the start of a request body."""
-    access_of(request).require_permanent_key("back up or restore the cluster")
-    read_query(request, NO_PARAMETERS)
-    size = int.from_bytes(await request.body.read(protocol.LENGTH_BYTES))
-    if size > protocol.STRUCT_BYTES_MAX:
-        raise TooLarge("request", protocol.STRUCT_BYTES_MAX)
-    body = await BodySection(request.body, size).read(size)
-    request.access.confirm()
-    try:
-        return msgspec.msgpack.decode(body, type=struct_type)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise BadRequest("bad_body", f"Invalid backup request: {error}.") from None
-
-
-def check_name(key: str, version_id: str) -> None:
-    check_key(key)
-    if not is_version_id(version_id):
-        raise BadRequest("bad_body", f"{version_id[:60]!r} is not a valid version id.")
-
-
-def encode_response(payload: object) -> HttpResponse:
-    return HttpResponse(200, list(_HEADERS), msgspec.msgpack.encode(payload))

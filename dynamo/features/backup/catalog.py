@@ -18,22 +18,12 @@ from dynamo.errors import BadRequest, BucketExists, NoSuchBucket, OperationRefus
 from dynamo.features.access.rules.entries import key_id_of, parse_grant_entry_name
 from dynamo.features.backup.permissions.stored import RESTORED
 from dynamo.features.backup.permissions.table import PermissionChangeApplier, read_permissions
-from dynamo.features.backup.rules.manifest import (
-    Catalog,
-    SavedBucket,
-    SavedEntry,
-    from_saved_documents,
-    non_default_fields,
-    to_saved_documents,
-    with_fields,
-)
+from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedEntry
 from dynamo.features.backup.rules.protocol import (
     BucketToFinish,
     BucketToRestore,
     CatalogWanted,
     EntriesToRestore,
-    OfBucket,
-    Outcome,
 )
 from dynamo.features.backup.rules.restoring import ACTIVE_DOCUMENTS, RESTORING
 from dynamo.features.backup.table_reader import read_table
@@ -43,6 +33,13 @@ from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
 from dynamo.features.identity.rules.trust import IDENTITY_PREFIXES
 from dynamo.features.mirrors.rules.configuration import MirrorRule, Remote, replace_mirrors
+from dynamo.features.record_transfer.rules.protocol import OfBucket, Outcome
+from dynamo.features.record_transfer.rules.records import (
+    from_saved_documents,
+    non_default_fields,
+    to_saved_documents,
+    with_fields,
+)
 from dynamo.features.webhooks.registry import StoredWebhook
 from dynamo.features.webhooks.rules.notification import Notification, WebhookStart
 from dynamo.kernel.coordinator.buckets.bucket_totals import VersionedTotal

@@ -8,18 +8,18 @@ import attrs
 
 from dynamo.errors import BucketExists, MigrationRunEnded, OperationRefused
 from dynamo.features.access.keys import AccessKeyManager
-from dynamo.features.backup.api import (
+from dynamo.features.encryption.service import Encryption
+from dynamo.features.migration.buckets import NOT_EMPTY, BucketMigrations
+from dynamo.features.migration.files import CopyWriter
+from dynamo.features.migration.keys import compare_key
+from dynamo.features.migration.rules import protocol
+from dynamo.features.record_transfer.routes import (
     check_name,
     describe_binary_response,
     describe_binary_route,
     encode_response,
     read_params,
 )
-from dynamo.features.encryption.service import Encryption
-from dynamo.features.migration.buckets import NOT_EMPTY, BucketMigrations
-from dynamo.features.migration.files import CopyWriter
-from dynamo.features.migration.keys import compare_key
-from dynamo.features.migration.rules import protocol
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import FILE_WRITE, READ_ONLY, describe

@@ -16,8 +16,8 @@ import click
 
 from dynamo.cli_support.option_types import RATE
 from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.cli_support.terminal import print_message
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
-from dynamo.features.backup.engine.progress import print_message
 from dynamo.features.migration import summary
 from dynamo.features.migration.engine.bucket_sync import RunContext
 from dynamo.features.migration.engine.inventory import Inventory
@@ -28,7 +28,7 @@ from dynamo.features.migration.engine.source import RateLimit, SourceClient
 from dynamo.features.migration.engine.store import SourceStore
 from dynamo.features.migration.engine.target import TargetClient
 from dynamo.features.migration.rules.protocol import MigrationToAbandon
-from dynamo.features.mirrors.s3_client.signing import DEFAULT_REGION
+from dynamo.features.s3_client.signing import DEFAULT_REGION
 from dynamo.text.keys import StoreKey
 from dynamo.text.phrases import escape_control_chars, format_count, format_names
 from dynamo.text.urls import TargetUrl, parse_url

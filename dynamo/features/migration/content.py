@@ -9,11 +9,11 @@ from awscrt.checksums import crc32c
 from msgspec.structs import replace
 
 from dynamo.errors import BadRequest
-from dynamo.features.backup.ingest import BodySection
 from dynamo.features.encryption.rules.content import CONTENT_KEY_BYTES, NONCE_BYTES
 from dynamo.features.encryption.service import CLUSTER_KEY, Encryption
 from dynamo.features.migration.rules.protocol import CRC_BYTES
 from dynamo.features.migration.rules.state import state_of
+from dynamo.features.record_transfer.ingest import BodySection
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.encryption import ENCRYPTION, encrypts_by_default

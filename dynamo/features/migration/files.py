@@ -19,8 +19,6 @@ from dynamo.errors import (
     OperationRefused,
     StorageFull,
 )
-from dynamo.features.backup.export import majority_quorum_options
-from dynamo.features.backup.rules.protocol import RecordOutcome
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.migration.buckets import BucketMigrations
 from dynamo.features.migration.content import CheckedSection, ContentCipher, check_parts
@@ -34,6 +32,8 @@ from dynamo.features.migration.rules.protocol import (
 )
 from dynamo.features.migration.uploads import SegmentUploads
 from dynamo.features.object_lock.rules import can_change_retention, retention_of
+from dynamo.features.record_transfer.export import majority_quorum_options
+from dynamo.features.record_transfer.rules.protocol import RecordOutcome
 from dynamo.features.versioning.rules.file_versions import preserve_position
 from dynamo.features.versioning.version_changes import remove_version, update_attributes
 from dynamo.http.request_body import BufferedBody

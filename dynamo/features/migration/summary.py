@@ -8,9 +8,8 @@ from typing import Any
 
 import click
 
-from dynamo.cli_support.terminal import print_table
+from dynamo.cli_support.terminal import print_message, print_table
 from dynamo.client.failure import Failure
-from dynamo.features.backup.engine.progress import print_message
 from dynamo.features.migration.engine.key_transfer import PlannedKey
 from dynamo.features.migration.engine.run import MigrationRun
 from dynamo.text.phrases import escape_control_chars, format_count, format_names, format_size

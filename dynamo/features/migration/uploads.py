@@ -9,10 +9,10 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import BadRequest, NotReady
-from dynamo.features.backup.rules.protocol import choose_segment_bytes
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.migration.content import CheckedSection, ContentCipher, check_parts
 from dynamo.features.migration.rules.protocol import SegmentToStore
+from dynamo.features.record_transfer.rules.protocol import choose_segment_bytes
 from dynamo.features.s3.multipart.import_parts import ImportUploads
 from dynamo.features.s3.multipart.stored_parts import list_records, remove_upload
 from dynamo.http.request_body import BufferedBody

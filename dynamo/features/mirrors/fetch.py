@@ -15,7 +15,6 @@ from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors.read_copies import read_copy, read_size
 from dynamo.features.mirrors.rules.last_copies import TIME_MARGIN_MS, OverwriteGuard, TargetCopy
-from dynamo.features.mirrors.s3_client.header_encoding import META
 from dynamo.features.mirrors.s3_client.labels import decoded_headers
 from dynamo.features.mirrors.s3_client.remote_bucket import read_etag
 from dynamo.features.mirrors.s3_client.uploader import Uploader
@@ -26,6 +25,7 @@ from dynamo.features.mirrors.source_bucket import (
     SourceVersion,
     find_newest_live,
 )
+from dynamo.features.s3_client.header_encoding import META
 from dynamo.features.tags.rules import TAGS, encode_tags
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.rules.import_order import is_later_conditional_write

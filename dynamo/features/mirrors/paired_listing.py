@@ -12,8 +12,8 @@ from dynamo.features.mirrors.read_copies import modified_ms
 from dynamo.features.mirrors.replicator import Replicator
 from dynamo.features.mirrors.rules.last_copies import TIME_MARGIN_MS, OverwriteGuard
 from dynamo.features.mirrors.rules.version_plan import EXPIRY_MIN_MS
-from dynamo.features.mirrors.s3_client.listing import PAGE_SIZE, ListingEntry
 from dynamo.features.mirrors.source_bucket import VERSIONS_MAX, FileToSync
+from dynamo.features.s3_client.listing import PAGE_SIZE, ListingEntry
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.kernel.coordinator.requests import STRICT

@@ -15,9 +15,9 @@ from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.mirrors.rules.last_copies import TargetCopy
 from dynamo.features.mirrors.s3_client.labels import read_label_ids
-from dynamo.features.mirrors.s3_client.listing import ListingEntry
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient, read_etag
 from dynamo.features.mirrors.source_bucket import SourceBucketReader, SourceVersion
+from dynamo.features.s3_client.listing import ListingEntry
 from dynamo.kernel.coordinator.bodies.uploads import StreamedBody
 from dynamo.kernel.model.formats.versions import NULL, is_version_id, stamp_of
 

@@ -52,7 +52,6 @@ from dynamo.features.mirrors.s3_client.labels import (
     read_label,
     read_label_ids,
 )
-from dynamo.features.mirrors.s3_client.listing import ListingEntry
 from dynamo.features.mirrors.s3_client.remote_bucket import Headers, RemoteBucketClient, read_etag
 from dynamo.features.mirrors.s3_client.uploader import Uploader
 from dynamo.features.mirrors.s3_client.workarounds import ENCRYPTION
@@ -65,6 +64,7 @@ from dynamo.features.mirrors.source_bucket import (
     SyncTask,
     find_newest_live,
 )
+from dynamo.features.s3_client.listing import ListingEntry
 from dynamo.features.tags.rules import TAGS, tags_of
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of

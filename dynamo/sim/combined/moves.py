@@ -18,8 +18,8 @@ import msgspec
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 
-from dynamo.features.backup.rules import protocol
-from dynamo.features.backup.rules.manifest import SavedRecord
+from dynamo.features.record_transfer.rules.protocol import RecordsToRestore, RecordsWanted, frame
+from dynamo.features.record_transfer.rules.records import SavedRecord
 from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.isolated_writes import CLOCK_SKEW_MS
 from dynamo.sim.clients.http_client import Response, request_bytes
@@ -204,8 +204,8 @@ class MoveClient:
         if bucket is None or old_write.state != "stored" or old_write.is_held:
             return
         names = [(file.key, old_write.version_id or "null")]
-        wanted = protocol.RecordsWanted(bucket.name, bucket.bucket_id, names)
-        response = await self._post("backup", "/v1/backup/records", protocol.frame(wanted))
+        wanted = RecordsWanted(bucket.name, bucket.bucket_id, names)
+        response = await self._post("backup", "/v1/backup/records", frame(wanted))
         if response.status != 200:
             return
         records = msgspec.msgpack.decode(response.body, type=list[SavedRecord])
@@ -213,8 +213,8 @@ class MoveClient:
         is_erasable = bool(old_write.version_id) or not self._checks.has_wrong_clocks
         if is_erasable and await self._client.erase(host, old_write):
             await self.take_name(old_write)
-            restore = protocol.RecordsToRestore(bucket.name, bucket.bucket_id, records)
-            await self._post("restore", "/v1/backup/files", protocol.frame(restore))
+            restore = RecordsToRestore(bucket.name, bucket.bucket_id, records)
+            await self._post("restore", "/v1/backup/files", frame(restore))
 
     # Their steps.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dynamo.features.backup.ingest import RecordImporter
+from dynamo.features.record_transfer.ingest import RecordImporter
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
 from tests.features.backup.conftest import Operator
 from tests.features.erasure_coding.cluster import content

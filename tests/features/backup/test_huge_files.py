@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from dynamo.client.failure import Failure
-from dynamo.features.backup.content_comparison import has_same_content
 from dynamo.features.backup.engine import bucket_restore, restore_verification
-from dynamo.features.backup.rules import protocol
+from dynamo.features.record_transfer.content_comparison import has_same_content
+from dynamo.features.record_transfer.rules import protocol
 from dynamo.kernel.coordinator.replicas import Replicas
 from tests.features.backup.test_damaged_files import corrupt_chunks
 from tests.features.erasure_coding.cluster import content

@@ -111,7 +111,7 @@ def test_coded_file_is_saved_with_a_dead_holder_and_restored_as_replicas(new):
 
 
 def test_large_file_resumes_at_the_missing_segment(old, new, monkeypatch):
-    monkeypatch.setattr("dynamo.features.backup.rules.protocol.SEGMENT_BYTES", MIB)
+    monkeypatch.setattr("dynamo.features.record_transfer.rules.protocol.SEGMENT_BYTES", MIB)
     content = Random(1).randbytes(2 * MIB + 5)
     upload = old.s3.begin("large", x_amz_server_side_encryption="AES256")
     assert upload.complete({1: upload.put(1, content)}).status == 200

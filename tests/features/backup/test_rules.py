@@ -8,14 +8,14 @@ import pytest
 
 from dynamo.errors import BadRequest
 from dynamo.features.backup.rules import snapshots
-from dynamo.features.backup.rules.manifest import (
+from dynamo.features.record_transfer.rules.histories import missing_versions
+from dynamo.features.record_transfer.rules.records import (
     BundlePart,
     SavedRecord,
     SavedVersion,
     StoredPiece,
     with_fields,
 )
-from dynamo.features.backup.rules.restoring import missing_versions
 from dynamo.kernel.model.bucket import BucketProperties
 
 

@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from dynamo.features.backup.rules import protocol as backup_protocol
 from dynamo.features.migration.engine import transfer
+from dynamo.features.record_transfer.rules import protocol as record_protocol
 from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
 from dynamo.kernel.wire.protocol import OLDEST
 from dynamo.text.timestamps import timestamp
@@ -27,7 +27,7 @@ def lock(mode):
 
 @pytest.fixture
 def small_segments(monkeypatch):
-    monkeypatch.setattr(backup_protocol, "SEGMENT_BYTES", 100_000)
+    monkeypatch.setattr(record_protocol, "SEGMENT_BYTES", 100_000)
     monkeypatch.setattr(transfer, "WHOLE_BYTES_MAX", 150_000)
 
 

@@ -9,9 +9,9 @@ import pytest
 
 from dynamo.errors import BucketMigrating
 from dynamo.features.backup.rules import cipher
-from dynamo.features.backup.rules.protocol import frame
 from dynamo.features.migration.rules.protocol import ChangedVersion, VersionsToChange
 from dynamo.features.migration.rules.state import MigrationState, SourceIdentity
+from dynamo.features.record_transfer.rules.protocol import frame
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
 from dynamo.kernel.model.formats.migration import MIGRATION_RUN, MIGRATION_STATE
 from tests.features.backup.conftest import Operator

@@ -7,7 +7,6 @@ from itertools import islice
 import pytest
 from msgspec.structs import replace
 
-from dynamo.features.backup.rules.manifest import SavedRecord, SavedVersion
 from dynamo.features.migration.rules.entries import SourceEntry
 from dynamo.features.migration.rules.plan import (
     POSITION_STEP,
@@ -18,6 +17,7 @@ from dynamo.features.migration.rules.plan import (
     plan_file,
 )
 from dynamo.features.migration.rules.protocol import Attributes
+from dynamo.features.record_transfer.rules.records import SavedRecord, SavedVersion
 from dynamo.features.tags.rules import TAGS
 from dynamo.kernel.model.formats.metadata import DATE_META
 from dynamo.kernel.model.formats.migration import ORIGIN_META

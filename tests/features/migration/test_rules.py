@@ -15,8 +15,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.features.access.rules.policy_conditions import PolicyError
-from dynamo.features.backup.rules.manifest import SavedRecord, SavedVersion
-from dynamo.features.backup.rules.restoring import list_histories
 from dynamo.features.migration.rules import inspection
 from dynamo.features.migration.rules.entries import SourceEntry
 from dynamo.features.migration.rules.plan import Copy, Removal, pair_files, plan_file
@@ -26,6 +24,8 @@ from dynamo.features.migration.rules.policies import (
     may_allow_uploads,
 )
 from dynamo.features.migration.rules.verification import ContentMismatch, ContentVerifier
+from dynamo.features.record_transfer.rules.histories import list_histories
+from dynamo.features.record_transfer.rules.records import SavedRecord, SavedVersion
 from dynamo.kernel.model.formats.metadata import DATE_META
 from dynamo.kernel.model.formats.migration import ORIGIN_META
 from tests.features.migration.fake_minio import Version, encrypt_answer, make_archive, make_meta

@@ -10,9 +10,9 @@ from twisted.logger import capturedLogs
 
 from dynamo.features.deliveries import service, worker
 from dynamo.features.mirrors import paired_listing, replicator
-from dynamo.features.mirrors.s3_client import listing
 from dynamo.features.mirrors.s3_client.errors import FailedRequestInfo, StoreRefused
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient
+from dynamo.features.s3_client import listing
 from tests.features.mirrors.test_mirror_last_copies import sites, state_of  # noqa: F401
 from tests.features.mirrors.test_mirror_targets import habit  # noqa: F401
 from tests.features.mirrors.test_mirrors import TAGS

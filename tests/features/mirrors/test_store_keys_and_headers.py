@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.features.mirrors.s3_client.header_encoding import (
+from dynamo.features.s3_client.header_encoding import (
     decode_value,
     encode_ascii,
     is_plain,
     is_same_header,
 )
-from dynamo.features.mirrors.s3_client.signing import guess_region
+from dynamo.features.s3_client.signing import guess_region
 from dynamo.text.keys import parse_store_credentials
 from dynamo.text.urls import parse_url
 

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from dynamo.features.backup import export
+from dynamo.features.record_transfer import export
 from dynamo.features.versioning import version_counts
 from dynamo.features.versioning.reader import find_attempts
 from dynamo.kernel.coordinator import file_scan, node_scan, skipping_scan

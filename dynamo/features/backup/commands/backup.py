@@ -11,7 +11,7 @@ import click
 from dynamo.cli_support.command_aliases import AliasGroup
 from dynamo.cli_support.option_types import RETENTION
 from dynamo.cli_support.session import Session, confirm, with_yes_option
-from dynamo.cli_support.terminal import ProgressBar, print_table
+from dynamo.cli_support.terminal import ProgressBar, print_message, print_table
 from dynamo.client.failure import Failure
 from dynamo.features.backup.commands.arguments import (
     read_passphrase,
@@ -26,7 +26,6 @@ from dynamo.features.backup.engine.progress import (
     BackupProgress,
     WarningCollector,
     format_snapshot_time,
-    print_message,
 )
 from dynamo.features.backup.engine.prune import (
     PrunePlan,

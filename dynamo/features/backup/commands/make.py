@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from dynamo.cli_support.option_types import PROTECTION, QuantityType
 from dynamo.cli_support.session import Session, with_cluster
-from dynamo.cli_support.terminal import ProgressBar
+from dynamo.cli_support.terminal import ProgressBar, print_message
 from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_USAGE, Failure
 from dynamo.features.backup.commands.arguments import read_passphrase, with_folder
 from dynamo.features.backup.engine import pages
@@ -28,7 +28,6 @@ from dynamo.features.backup.engine.progress import (
     format_count_and_size,
     format_counts,
     format_snapshot_time,
-    print_message,
 )
 from dynamo.features.backup.engine.prune import PrunePlan, Pruner, describe_missing_snapshots
 from dynamo.features.backup.engine.repository import (

@@ -14,6 +14,7 @@ import click
 from dynamo.cli_support.option_types import warn_of_ambiguous_point
 from dynamo.cli_support.path_arguments import parse_path
 from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.cli_support.terminal import print_message
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.features.backup.commands.arguments import (
     read_passphrase,
@@ -21,12 +22,7 @@ from dynamo.features.backup.commands.arguments import (
     with_folder,
 )
 from dynamo.features.backup.engine.cluster_client import BackupClient
-from dynamo.features.backup.engine.progress import (
-    format_counts,
-    format_snapshot_time,
-    print_message,
-    warn,
-)
+from dynamo.features.backup.engine.progress import format_counts, format_snapshot_time, warn
 from dynamo.features.backup.engine.repository import (
     BackupFileDamaged,
     BackupRepository,

@@ -22,19 +22,15 @@ from dynamo.features.backup.engine.cluster_client import ATTEMPTS, THREADS, Back
 from dynamo.features.backup.engine.progress import BackupProgress, format_record
 from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
 from dynamo.features.backup.rules import snapshots
-from dynamo.features.backup.rules.manifest import (
-    SavedBucket,
-    SavedRecord,
-    SavedVersion,
-    StoredPiece,
-)
-from dynamo.features.backup.rules.protocol import RECORDS_MAX, ContentWanted
+from dynamo.features.backup.rules.manifest import SavedBucket
 from dynamo.features.backup.rules.snapshots import (
     PageEntry,
     has_key_in_range,
     referenced_blobs,
     split_into_pages,
 )
+from dynamo.features.record_transfer.rules.protocol import RECORDS_MAX, ContentWanted
+from dynamo.features.record_transfer.rules.records import SavedRecord, SavedVersion, StoredPiece
 from dynamo.kernel.model.formats.versions import NULL
 
 Records = Mapping[str, SavedRecord]
@@ -146,7 +142,9 @@ class BucketSaver:
     def _list_range(
         self, after: str, until: str | None, previous_records: Records
     ) -> Iterator[_PageListing]:
-        for records in split_into_pages(self.client.list_records(self.bucket, after, until)):
+        for records in split_into_pages(
+            self.client.list_records(self.bucket.reference, after, until)
+        ):
             yield _PageListing(after, records, previous_records)
             after = records[-1].name
 
@@ -178,7 +176,7 @@ class BucketSaver:
                 break
             if problems:
                 self.client.pause(attempt)
-            records = list(self.client.list_records(self.bucket, listing.after, last_key))
+            records = list(self.client.list_records(self.bucket.reference, listing.after, last_key))
         for record in records:
             if problem := problems.get(record.name):
                 # The last snapshot may have the only copy.
@@ -198,7 +196,9 @@ class BucketSaver:
         """Read these records from the cluster, and save their chunks."""
         saved_records: list[SavedRecord] = []
         for start in range(0, len(records), RECORDS_MAX):
-            batch = self.client.read_records(self.bucket, records[start : start + RECORDS_MAX])
+            batch = self.client.read_records(
+                self.bucket.reference, records[start : start + RECORDS_MAX]
+            )
             self.progress.advance(sum(v.size for r in batch for v in r.versions if not v.chunks))
             saved_records += map(self._download_record, batch)
         return saved_records

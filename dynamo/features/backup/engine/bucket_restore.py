@@ -27,22 +27,22 @@ from dynamo.features.backup.engine.restore_verification import find_unreadable
 from dynamo.features.backup.engine.snapshots import SnapshotBrowser
 from dynamo.features.backup.permissions.anonymous import make_version_private
 from dynamo.features.backup.permissions.settings import acl_of, restrict_acl
-from dynamo.features.backup.rules import protocol
-from dynamo.features.backup.rules.manifest import (
-    SavedBucket,
-    SavedRecord,
-    SavedVersion,
-    StoredPiece,
-)
-from dynamo.features.backup.rules.protocol import (
+from dynamo.features.backup.rules.manifest import SavedBucket
+from dynamo.features.backup.rules.snapshots import BucketState, PageEntry
+from dynamo.features.backup.rules.visibility import OrderConflicts
+from dynamo.features.record_transfer.rules.histories import missing_versions
+from dynamo.features.record_transfer.rules.protocol import (
+    HIDES_CURRENT_REASON,
     RECORDS_MAX,
     SMALL_CHUNK_BYTES,
     RecordOutcome,
+    RecordsToRestore,
+    SegmentToStore,
+    SegmentUpload,
+    UploadWanted,
     choose_segment_bytes,
 )
-from dynamo.features.backup.rules.restoring import missing_versions
-from dynamo.features.backup.rules.snapshots import BucketState, PageEntry
-from dynamo.features.backup.rules.visibility import OrderConflicts
+from dynamo.features.record_transfer.rules.records import SavedRecord, SavedVersion, StoredPiece
 from dynamo.kernel.model.formats.parts import PARTS_META
 
 LONG_JOIN_BYTES = 10 * 1024**3
@@ -63,7 +63,7 @@ _VersionsByName = dict[str, tuple[SavedVersion, ...]]
 
 @attrs.define(eq=False)
 class BucketRestorer:
-    """Restores one bucket, and counts versions by `protocol.Outcome`.
+    """Restores one bucket, and counts versions by `Outcome`.
 
     Versions that are unreadable in the backup count as "damaged", and those never saved as "gaps".
     """
@@ -159,7 +159,7 @@ class BucketRestorer:
     def _list_versions(
         self, bucket: SavedBucket | None, after: str, page: PageEntry, names: Container[str]
     ) -> _VersionsByName:
-        records = self.client.list_records(bucket, after, page.last) if bucket else ()
+        records = self.client.list_records(bucket.reference, after, page.last) if bucket else ()
         return {record.name: record.versions for record in records if record.name in names}
 
     def _make_private(self, record: SavedRecord, existing: tuple[SavedVersion, ...]) -> SavedRecord:
@@ -216,7 +216,7 @@ class BucketRestorer:
         missing_indexes = missing_versions(record.versions, cluster_versions)
         hides_current = not cluster_versions and self.conflicts.hides_current(record)
         if hides_current and not self.options.overwrites:
-            self._count_outcome(record, "differs", protocol.HIDES_CURRENT_REASON)
+            self._count_outcome(record, "differs", HIDES_CURRENT_REASON)
         elif missing_indexes is None and not self.options.overwrites:
             self._count_outcome(record, "differs", _DIFFERS_REASON)
         elif missing_indexes == [] and not is_unreadable:
@@ -272,7 +272,7 @@ class BucketRestorer:
         record = records[0]
         if len(records) > 1 or record.size < LONG_JOIN_BYTES:
             return False
-        existing = self.client.read_records(self.target, records)[0]
+        existing = self.client.read_records(self.target.reference, records)[0]
         return missing_versions(record.versions, existing.versions) == []
 
     def _send_records(
@@ -300,7 +300,7 @@ class BucketRestorer:
         stamps = self.conflicts.latest_stamps
         latest_stamps = {r.key: stamps[r.key] for r in records if r.key in stamps}
         target = self.target
-        request = protocol.RecordsToRestore(
+        request = RecordsToRestore(
             target.name, target.id, wire_records, self.options.overwrites, repairs, latest_stamps
         )
         size = sum(version.size - start for version, start in spans)
@@ -316,10 +316,8 @@ class BucketRestorer:
         assert self.target is not None
         file_ref = self.target.name, self.target.id, record.key
         content_name = blake3(repr((record.version_id, version.content_id)).encode()).hexdigest(16)
-        request = protocol.UploadWanted(*file_ref, content_name)
-        upload: protocol.SegmentUpload = self.client.send(
-            "uploads", request, protocol.SegmentUpload
-        )
+        request = UploadWanted(*file_ref, content_name)
+        upload: SegmentUpload = self.client.send("uploads", request, SegmentUpload)
         stored_numbers = set(upload.numbers)
         offsets = _list_offsets(version)
         has_large_chunks = any(chunk.size > SMALL_CHUNK_BYTES for chunk in version.chunks)
@@ -331,9 +329,7 @@ class BucketRestorer:
             contents = partial(
                 self._read_range, version.chunks, offsets, stop - segment_bytes, stop
             )
-            segment = protocol.SegmentToStore(
-                *file_ref, upload.id, number, version.size, has_large_chunks
-            )
+            segment = SegmentToStore(*file_ref, upload.id, number, version.size, has_large_chunks)
             self.client.send("segments", segment, None, contents, segment_bytes)
         return upload.id
 

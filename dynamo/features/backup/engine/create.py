@@ -9,15 +9,12 @@ from threading import Lock
 import attrs
 from msgspec.structs import replace
 
+from dynamo.cli_support.terminal import print_message
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.bucket_backup import BucketSaver
 from dynamo.features.backup.engine.cluster_client import BackupClient
-from dynamo.features.backup.engine.progress import (
-    BackupProgress,
-    format_count_and_size,
-    print_message,
-)
+from dynamo.features.backup.engine.progress import BackupProgress, format_count_and_size
 from dynamo.features.backup.engine.repository import BackupRepository
 from dynamo.features.backup.engine.revocations import save_segments
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket

@@ -7,8 +7,8 @@ from contextlib import suppress
 
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
-from dynamo.features.backup.rules.manifest import SavedRecord
 from dynamo.features.backup.rules.snapshots import BackupState, BucketState
+from dynamo.features.record_transfer.rules.records import SavedRecord
 from dynamo.text.phrases import format_count
 
 

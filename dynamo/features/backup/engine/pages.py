@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from dynamo.client.failure import Failure
 from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
-from dynamo.features.backup.rules.manifest import BundlePart, SavedRecord, StoredPiece
 from dynamo.features.backup.rules.snapshots import (
     BackupState,
     BucketState,
@@ -20,6 +19,7 @@ from dynamo.features.backup.rules.snapshots import (
     StoredPage,
     referenced_blobs,
 )
+from dynamo.features.record_transfer.rules.records import BundlePart, SavedRecord, StoredPiece
 
 _INDEX_DECODER = msgspec.msgpack.Decoder(list[PageEntry])
 _PAGE_DECODER = msgspec.msgpack.Decoder(StoredPage)

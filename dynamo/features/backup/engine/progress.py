@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from threading import Lock
 
-import click
-
-from dynamo.cli_support.terminal import ProgressBar
-from dynamo.features.backup.rules.manifest import SavedRecord
+from dynamo.cli_support.terminal import ProgressBar, print_message
+from dynamo.features.record_transfer.rules.records import SavedRecord
 from dynamo.kernel.model.formats.versions import NULL
 from dynamo.text.phrases import (
-    escape_control_chars,
     format_count,
     format_size,
     render_local_time,
@@ -68,11 +65,6 @@ class WarningCollector:
         if message not in self.messages:
             self.messages.append(message)
             warn(message)
-
-
-def print_message(message: str) -> None:
-    """Print untrusted text to stderr, escaping control characters."""
-    click.echo(escape_control_chars(message), err=True)
 
 
 def warn(message: str) -> None:

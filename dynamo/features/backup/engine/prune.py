@@ -12,20 +12,17 @@ from typing import NamedTuple
 
 import attrs
 
+from dynamo.cli_support.terminal import print_message
 from dynamo.client.failure import EXIT_TEMPFAIL, Failure
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import require_intact
-from dynamo.features.backup.engine.progress import (
-    WarningCollector,
-    format_snapshot_time,
-    print_message,
-)
+from dynamo.features.backup.engine.progress import WarningCollector, format_snapshot_time
 from dynamo.features.backup.engine.repository import STATES, BackupFileDamaged, BackupRepository
 from dynamo.features.backup.engine.revocations import list_revocation_blobs
 from dynamo.features.backup.rules import retention
-from dynamo.features.backup.rules.manifest import StoredPiece
 from dynamo.features.backup.rules.retention import SnapshotUsage
 from dynamo.features.backup.rules.snapshots import BackupState, snapshot_file_name
+from dynamo.features.record_transfer.rules.records import StoredPiece
 from dynamo.text.phrases import format_count, format_seconds, format_size
 
 

@@ -20,8 +20,8 @@ from blake3 import blake3
 
 from dynamo.client.failure import EXIT_DENIED, EXIT_NOT_FOUND, EXIT_TEMPFAIL, EXIT_USAGE, Failure
 from dynamo.features.backup.rules import cipher
-from dynamo.features.backup.rules.manifest import StoredPiece
 from dynamo.features.backup.rules.snapshots import BackupState, snapshot_file_name, snapshot_time
+from dynamo.features.record_transfer.rules.records import StoredPiece
 from dynamo.runtime.atomic_file import is_leftover_temp_file, replace_file, sync_directory
 from dynamo.runtime.paths import exists, is_dir, list_matching
 

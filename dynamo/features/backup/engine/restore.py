@@ -11,20 +11,19 @@ from shlex import quote
 import attrs
 from msgspec.structs import replace
 
-from dynamo.cli_support.terminal import ProgressBar
+from dynamo.cli_support.terminal import ProgressBar, print_message
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.bucket_restore import BucketRestorer
 from dynamo.features.backup.engine.cluster_client import BackupClient
-from dynamo.features.backup.engine.progress import BackupProgress, print_message, warn
+from dynamo.features.backup.engine.progress import BackupProgress, warn
 from dynamo.features.backup.engine.restore_access import AccessRestorer
 from dynamo.features.backup.engine.restore_options import RestoreOptions
 from dynamo.features.backup.engine.snapshots import EarlierRestores, SnapshotBrowser
 from dynamo.features.backup.permissions.settings import with_settings
 from dynamo.features.backup.rules import protocol, restoring
-from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedRecord
-from dynamo.features.backup.rules.protocol import OfBucket
+from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
 from dynamo.features.backup.rules.snapshots import BucketState
 from dynamo.features.backup.rules.visibility import (
     BucketUse,
@@ -35,6 +34,8 @@ from dynamo.features.backup.rules.visibility import (
     has_later_version,
 )
 from dynamo.features.lifecycle.rules import LIFECYCLE
+from dynamo.features.record_transfer.rules.protocol import OfBucket
+from dynamo.features.record_transfer.rules.records import SavedRecord
 from dynamo.kernel.model.formats.versions import VERSIONING
 from dynamo.text.phrases import format_count, render_names
 from dynamo.text.timestamps import timestamp
@@ -78,7 +79,7 @@ class RestoreRun:
             desired.name
             for _, desired in self.list_new_buckets()
             if (existing := self._cluster_buckets.get(desired.name))
-            if next(self.client.list_records(existing, "", None), None) is None
+            if next(self.client.list_records(existing.reference, "", None), None) is None
         ]
 
     def list_sending_buckets(self) -> list[str]:
@@ -205,7 +206,7 @@ class RestoreRun:
         # A copy may have no record of its snapshot, as after the restore of a prefix. If clients
         # use it, assume the first snapshot that can have brought its files.
         if (prefix or not restored_ms) and has_later_version(
-            self.client.list_records(target, "", None), selected_ms
+            self.client.list_records(target.reference, "", None), selected_ms
         ):
             saved_records = snapshots.list_records(state.indexes, prefix)
             shared_ms = find_newest_shared_ms(saved_records, self._list_records(target))
@@ -215,7 +216,7 @@ class RestoreRun:
 
     def _list_records(self, bucket: SavedBucket) -> Iterator[SavedRecord]:
         prefix = self.options.prefix
-        listing = self.client.list_records(bucket, prefix[:-1], None)
+        listing = self.client.list_records(bucket.reference, prefix[:-1], None)
         return takewhile(lambda record: record.key[: len(prefix)] <= prefix, listing)
 
     def _restore_bucket(self, state: BucketState, desired: SavedBucket, replaces: bool) -> None:

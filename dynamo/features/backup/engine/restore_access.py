@@ -7,6 +7,7 @@ from functools import partial, reduce
 
 from msgspec.structs import replace
 
+from dynamo.cli_support.terminal import print_message
 from dynamo.client.failure import Failure
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,
@@ -17,7 +18,7 @@ from dynamo.features.access.rules.entries import (
     parse_grant_entry_name,
 )
 from dynamo.features.backup.engine.cluster_client import BackupClient
-from dynamo.features.backup.engine.progress import BackupProgress, print_message, warn
+from dynamo.features.backup.engine.progress import BackupProgress, warn
 from dynamo.features.backup.engine.restore_options import RestoreOptions
 from dynamo.features.backup.permissions import anonymous, settings
 from dynamo.features.backup.permissions.grants import GrantPlan, GrantPlanner, GrantScope
@@ -36,8 +37,9 @@ from dynamo.features.backup.permissions.stored import (
 )
 from dynamo.features.backup.permissions.trust import TrustRestorePlan, TrustRestorePlanner
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedEntry
-from dynamo.features.backup.rules.protocol import ENTRIES_MAX, EntriesToRestore, OfBucket, Outcome
+from dynamo.features.backup.rules.protocol import ENTRIES_MAX, EntriesToRestore
 from dynamo.features.identity.rules.trust import IDENTITY_PREFIXES, LOGOUTS_MAX
+from dynamo.features.record_transfer.rules.protocol import OfBucket, Outcome
 from dynamo.kernel.model.formats.entries import BOOTSTRAP_PREFIX, TRUST_PREFIX
 from dynamo.text.phrases import render_names
 

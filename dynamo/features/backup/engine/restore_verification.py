@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from dynamo.client.failure import Failure
 from dynamo.features.backup.engine.cluster_client import BackupClient
-from dynamo.features.backup.rules.manifest import SavedBucket, SavedRecord, SavedVersion
-from dynamo.features.backup.rules.protocol import RECORDS_MAX, ContentWanted
-from dynamo.features.backup.rules.restoring import is_same_version
+from dynamo.features.backup.rules.manifest import SavedBucket
+from dynamo.features.record_transfer.rules.histories import is_same_version
+from dynamo.features.record_transfer.rules.protocol import RECORDS_MAX, ContentWanted
+from dynamo.features.record_transfer.rules.records import SavedRecord, SavedVersion
 
 RANGE_BYTES = 16 * 1024 * 1024
 """Bytes verified per request."""
@@ -19,7 +20,9 @@ def find_unreadable(
     repairs = {}
     for start in range(0, len(records), RECORDS_MAX):
         batch = records[start : start + RECORDS_MAX]
-        for saved, existing in zip(batch, client.read_records(bucket, batch), strict=True):
+        for saved, existing in zip(
+            batch, client.read_records(bucket.reference, batch), strict=True
+        ):
             unreadable = [
                 v
                 for v in existing.versions

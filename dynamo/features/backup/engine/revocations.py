@@ -13,7 +13,8 @@ from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.repository import BackupRepository
 from dynamo.features.backup.permissions.stored import Permissions
 from dynamo.features.backup.rules.cipher import SEGMENTED_FORMAT
-from dynamo.features.backup.rules.manifest import Catalog, RevocationSegment, StoredPiece
+from dynamo.features.backup.rules.manifest import Catalog, RevocationSegment
+from dynamo.features.record_transfer.rules.records import StoredPiece
 
 SETBACKS_MAX = 20
 """How many responses may leave no fewer segments to fetch, because the cluster changes them."""

@@ -15,19 +15,19 @@ from dynamo.features.backup.engine import pages, revocations
 from dynamo.features.backup.engine.progress import format_snapshot_time
 from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
 from dynamo.features.backup.permissions.history import PermissionHistory, PermissionIndex
-from dynamo.features.backup.rules.manifest import (
-    SavedBucket,
-    SavedRecord,
-    SavedVersion,
-    StoredPiece,
-)
-from dynamo.features.backup.rules.restoring import CurrentFile, current_versions, list_histories
+from dynamo.features.backup.rules.manifest import SavedBucket
 from dynamo.features.backup.rules.snapshots import (
     BackupState,
     BucketState,
     PageEntry,
     referenced_blobs,
 )
+from dynamo.features.record_transfer.rules.histories import (
+    CurrentFile,
+    current_versions,
+    list_histories,
+)
+from dynamo.features.record_transfer.rules.records import SavedRecord, SavedVersion, StoredPiece
 from dynamo.kernel.model.dates import date_ms_of
 
 Indexes = tuple[StoredPiece, ...]

@@ -14,7 +14,7 @@ from dynamo.features.backup.permissions.settings import (
 )
 from dynamo.features.backup.permissions.statements import Statement, encode_statements, is_deny
 from dynamo.features.backup.permissions.stored import PUBLIC, Settings
-from dynamo.features.backup.rules.manifest import SavedVersion
+from dynamo.features.record_transfer.rules.records import SavedVersion
 
 
 def make_private(bucket: str, settings: Settings) -> Settings:

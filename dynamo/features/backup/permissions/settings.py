@@ -25,7 +25,8 @@ from dynamo.features.backup.permissions.stored import (
     BucketAccess,
     Settings,
 )
-from dynamo.features.backup.rules.manifest import SavedBucket, SavedVersion
+from dynamo.features.backup.rules.manifest import SavedBucket
+from dynamo.features.record_transfer.rules.records import SavedVersion
 from dynamo.kernel.model.formats.settings import list_restored
 
 DOCUMENTS = tuple(name for name in list_restored("access") if name != PUBLIC)

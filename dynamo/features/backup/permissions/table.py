@@ -32,13 +32,13 @@ from dynamo.features.backup.permissions.stored import (
     EntryState,
     Permissions,
 )
-from dynamo.features.backup.rules.manifest import with_fields
 from dynamo.features.identity.rules.trust import (
     IDENTITY_PREFIXES,
     LOGOUT_PREFIX,
     decode_issuer,
     decode_rule,
 )
+from dynamo.features.record_transfer.rules.records import with_fields
 from dynamo.kernel.coordinator.buckets.bucket_changes import (
     BucketCoordinator,
     check_generation_limit,

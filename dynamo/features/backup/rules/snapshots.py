@@ -16,7 +16,8 @@ from datetime import UTC, datetime, timedelta
 
 import msgspec
 
-from dynamo.features.backup.rules.manifest import Catalog, SavedBucket, SavedRecord, StoredPiece
+from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
+from dynamo.features.record_transfer.rules.records import SavedRecord, StoredPiece
 
 DAY_MS = 86_400_000
 KEEP_MS = 30 * DAY_MS

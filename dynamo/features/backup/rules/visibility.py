@@ -12,9 +12,13 @@ from typing import Literal, Protocol
 
 import attrs
 
-from dynamo.features.backup.rules.manifest import SavedRecord
-from dynamo.features.backup.rules.restoring import CurrentFile, current_versions, list_histories
 from dynamo.features.lifecycle.rules import decode_rules, expiry_of
+from dynamo.features.record_transfer.rules.histories import (
+    CurrentFile,
+    current_versions,
+    list_histories,
+)
+from dynamo.features.record_transfer.rules.records import SavedRecord
 from dynamo.features.versioning.rules.history import read_history_summary
 from dynamo.features.versioning.rules.import_order import Rank, is_later_conditional_write
 from dynamo.kernel.model.dates import date_ms_of

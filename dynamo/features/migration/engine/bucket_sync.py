@@ -13,7 +13,6 @@ import attrs
 from dynamo.cli_support.threads import run_in_threads
 from dynamo.client.failure import Failure
 from dynamo.errors import BadRequest
-from dynamo.features.backup.rules.manifest import SavedBucket
 from dynamo.features.migration.engine.files import SourceFiles
 from dynamo.features.migration.engine.hidden_keys import BlindSpot, HiddenKeySearch
 from dynamo.features.migration.engine.inventory import Inventory
@@ -37,6 +36,7 @@ from dynamo.features.migration.rules.plan import (
     pair_files,
     plan_file,
 )
+from dynamo.features.record_transfer.rules.protocol import OfBucket
 from dynamo.kernel.model.names import check_key
 from dynamo.text.phrases import format_count, format_names, format_size
 
@@ -141,8 +141,8 @@ class BucketSync:
         context.progress.begin(f"Comparing {self.name}")
         context.inventory.clear_steps(self.name)
         self.planned = Counter()
-        bucket = SavedBucket(self.name, self.begun.bucket_id, 0)
-        records = context.target.backups.list_records(bucket, "", None) if bucket.id else ()
+        bucket = OfBucket(self.name, self.begun.bucket_id)
+        records = context.target.backups.list_records(bucket, "", None) if bucket.bucket_id else ()
         for key, history, copies in pair_files(context.inventory.list_entries(self.name), records):
             context.progress.advance(len(history))
             self.planned["listed"] += len(history)

@@ -18,7 +18,7 @@ from dynamo.features.migration.rules.entries import (
 )
 from dynamo.features.migration.rules.protocol import PARTS_MAX, Attributes
 from dynamo.features.migration.rules.verification import count_parts
-from dynamo.features.mirrors.s3_client.listing import make_listing_query
+from dynamo.features.s3_client.listing import make_listing_query
 from dynamo.features.tags.rules import decode_tags
 
 PAGE_SIZE = 1000

@@ -9,9 +9,8 @@ from threading import Lock
 
 import attrs
 
-from dynamo.cli_support.terminal import ProgressBar
+from dynamo.cli_support.terminal import ProgressBar, print_message
 from dynamo.client.node_client import Timing
-from dynamo.features.backup.engine.progress import print_message
 from dynamo.text.phrases import format_seconds, format_size
 
 LINE_INTERVAL_S = 10.0

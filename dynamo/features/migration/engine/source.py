@@ -18,7 +18,7 @@ from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import Timing
 from dynamo.client.transport import ConnectionPools, StreamedResponse
 from dynamo.features.access.rules.signature_v4 import SignedRequestParts
-from dynamo.features.mirrors.s3_client.signing import S3RequestSigner, guess_region
+from dynamo.features.s3_client.signing import S3RequestSigner, guess_region
 from dynamo.text.keys import StoreKey
 from dynamo.text.phrases import escape_control_chars
 from dynamo.text.urls import TargetUrl

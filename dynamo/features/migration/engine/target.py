@@ -9,8 +9,8 @@ from awscrt.checksums import crc32c
 
 from dynamo.cli_support.session import Session
 from dynamo.client.failure import EXIT_DENIED, Failure
-from dynamo.features.backup.engine.cluster_client import JOIN_TIMEOUT_S, BackupClient
 from dynamo.features.migration.rules.protocol import CRC_BYTES, TargetBucket
+from dynamo.features.record_transfer.client import JOIN_TIMEOUT_S, RecordClient
 
 _PATH = "/v1/migrations/"
 
@@ -18,9 +18,9 @@ _PATH = "/v1/migrations/"
 class TargetClient:
     def __init__(self, session: Session) -> None:
         self.node = session.client()
-        self.backups = BackupClient(session)
-        self.migrations = BackupClient(session, path=_PATH)
-        self.joins = BackupClient(session, JOIN_TIMEOUT_S, path=_PATH)
+        self.backups = RecordClient(session)
+        self.migrations = RecordClient(session, path=_PATH)
+        self.joins = RecordClient(session, JOIN_TIMEOUT_S, path=_PATH)
         """For the request that joins the segments of a huge file."""
 
     def close(self) -> None:

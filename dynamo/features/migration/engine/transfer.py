@@ -11,7 +11,6 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.client.failure import Failure
-from dynamo.features.backup.rules.protocol import RecordOutcome, choose_segment_bytes
 from dynamo.features.migration.engine.files import SourceFiles, VersionChanged
 from dynamo.features.migration.engine.report import Progress, Report
 from dynamo.features.migration.engine.source import SourceError
@@ -33,6 +32,7 @@ from dynamo.features.migration.rules.protocol import (
     OfRun,
 )
 from dynamo.features.migration.rules.verification import ContentMismatch, ContentVerifier, Verdict
+from dynamo.features.record_transfer.rules.protocol import RecordOutcome, choose_segment_bytes
 from dynamo.kernel.model.formats.metadata import TAGS_ATTRIBUTE, visible_meta
 from dynamo.kernel.model.formats.migration import ORIGIN_META
 from dynamo.kernel.model.formats.parts import Part

@@ -11,8 +11,8 @@ from xml.etree.ElementTree import Element
 import msgspec
 
 from dynamo.features.migration.rules.protocol import Attributes
-from dynamo.features.mirrors.s3_client.listing import parse_listing
 from dynamo.features.s3.header_meta import REDIRECT_META, STORAGE_CLASS_META
+from dynamo.features.s3_client.listing import parse_listing
 from dynamo.features.tags.rules import TAGS, decode_tags
 from dynamo.kernel.model.documents import Documents, text_of
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION

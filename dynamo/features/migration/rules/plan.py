@@ -13,10 +13,10 @@ from itertools import groupby
 
 import msgspec
 
-from dynamo.features.backup.rules.manifest import SavedRecord
-from dynamo.features.backup.rules.restoring import CurrentFile
 from dynamo.features.migration.rules.entries import SourceEntry, has_attributes
 from dynamo.features.migration.rules.protocol import Attributes
+from dynamo.features.record_transfer.rules.histories import CurrentFile
+from dynamo.features.record_transfer.rules.records import SavedRecord
 from dynamo.kernel.model.dates import date_ms_of
 from dynamo.kernel.model.formats.metadata import visible_meta
 from dynamo.kernel.model.formats.migration import ORIGIN_META

@@ -1,6 +1,6 @@
 """The MessagePack requests and responses between `dynamo migrate` and a node.
 
-They are framed like those of a backup (`dynamo.features.backup.rules.protocol`). Any content
+They are framed as in `dynamo.features.record_transfer.rules.protocol`. Any content
 follows the struct, each piece with its CRC-32C.
 """
 
@@ -11,8 +11,8 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from dynamo.features.backup.rules.protocol import RECORDS_MAX, SEGMENTS_MAX
 from dynamo.features.migration.rules.state import SourceIdentity
+from dynamo.features.record_transfer.rules.protocol import RECORDS_MAX, SEGMENTS_MAX
 from dynamo.kernel.model.formats.parts import Part
 from dynamo.text.timestamps import TIMESTAMP_MAX_MS
 

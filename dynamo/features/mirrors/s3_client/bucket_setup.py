@@ -14,8 +14,8 @@ from dynamo.features.mirrors.s3_client.remote_bucket import (
     make_payload,
     read_xml,
 )
-from dynamo.features.mirrors.s3_client.signing import DEFAULT_REGION
 from dynamo.features.mirrors.s3_client.workarounds import LOCKS, WorkaroundNegotiator
+from dynamo.features.s3_client.signing import DEFAULT_REGION
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import supports_object_lock

@@ -6,9 +6,9 @@ import re
 from urllib.parse import unquote_plus
 
 from dynamo.features.deliveries.http_client.limits import TargetResponse
-from dynamo.features.mirrors.s3_client.header_encoding import META, decode_value, is_same_header
 from dynamo.features.mirrors.s3_client.remote_bucket import Headers, read_etag
 from dynamo.features.mirrors.source_bucket import SourceVersion
+from dynamo.features.s3_client.header_encoding import META, decode_value, is_same_header
 from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX, visible_meta
 from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.record import Version

@@ -25,14 +25,14 @@ from dynamo.features.mirrors.s3_client.errors import (
     StoreRefused,
     is_error_document,
 )
-from dynamo.features.mirrors.s3_client.listing import (
+from dynamo.features.s3.multipart.stored_parts import PARTS_MAX
+from dynamo.features.s3_client.listing import (
     ListingEntry,
     make_listing_query,
     make_start_query,
     parse_listing,
 )
-from dynamo.features.mirrors.s3_client.signing import S3RequestSigner, guess_region
-from dynamo.features.s3.multipart.stored_parts import PARTS_MAX
+from dynamo.features.s3_client.signing import S3RequestSigner, guess_region
 from dynamo.kernel.coordinator.bodies.uploads import BODY_BYTES_MAX, CHUNK_BYTES, LARGE_CHUNK_BYTES
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.text.keys import StoreKey

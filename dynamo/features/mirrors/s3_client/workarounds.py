@@ -15,9 +15,9 @@ import attrs
 
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
-from dynamo.features.mirrors.s3_client.header_encoding import META, encode_ascii
 from dynamo.features.mirrors.s3_client.labels import LABEL, move_label_to_cache_control
 from dynamo.features.mirrors.s3_client.remote_bucket import Headers, RemoteBucketClient, read_etag
+from dynamo.features.s3_client.header_encoding import META, encode_ascii
 
 ENCRYPTION = b"x-amz-server-side-encryption"
 TAGS = b"x-amz-tagging"

@@ -10,13 +10,13 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.errors import DynamoError, MissingChunks, OperationRefused
-from dynamo.features.backup.rules.manifest import (
+from dynamo.features.record_transfer.rules.protocol import ContentWanted, ListedRecords
+from dynamo.features.record_transfer.rules.records import (
     SavedRecord,
     SavedVersion,
     StoredPiece,
     to_saved_version,
 )
-from dynamo.features.backup.rules.protocol import ContentWanted, ListedRecords
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.merged_scan import MergedScan

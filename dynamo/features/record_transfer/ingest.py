@@ -21,15 +21,11 @@ from dynamo.errors import (
     QuorumNotMet,
     StorageFull,
 )
-from dynamo.features.backup.content_comparison import has_same_content
-from dynamo.features.backup.export import majority_quorum_options
-from dynamo.features.backup.rules.manifest import (
-    SavedRecord,
-    SavedVersion,
-    apply_saved_metadata,
-    to_saved_version,
-)
-from dynamo.features.backup.rules.protocol import (
+from dynamo.features.object_lock.rules import lock_reason
+from dynamo.features.record_transfer.content_comparison import has_same_content
+from dynamo.features.record_transfer.export import majority_quorum_options
+from dynamo.features.record_transfer.rules.histories import is_same_version, missing_versions
+from dynamo.features.record_transfer.rules.protocol import (
     HIDES_CURRENT_REASON,
     RecordOutcome,
     RecordsToRestore,
@@ -38,12 +34,14 @@ from dynamo.features.backup.rules.protocol import (
     UploadWanted,
     choose_segment_bytes,
 )
-from dynamo.features.backup.rules.restoring import is_same_version, missing_versions
-from dynamo.features.object_lock.rules import lock_reason
-from dynamo.features.s3.multipart.import_parts import ImportUploads
-from dynamo.features.s3.multipart.stored_parts import (
-    remove_upload,
+from dynamo.features.record_transfer.rules.records import (
+    SavedRecord,
+    SavedVersion,
+    apply_saved_metadata,
+    to_saved_version,
 )
+from dynamo.features.s3.multipart.import_parts import ImportUploads
+from dynamo.features.s3.multipart.stored_parts import remove_upload
 from dynamo.features.versioning.reader import peek_newest
 from dynamo.features.versioning.rules.file_versions import preserve_position
 from dynamo.features.versioning.rules.import_order import is_later_conditional_write, rank_version
