@@ -17,7 +17,8 @@ READ = allow("GetObject", "later/*")
 
 
 def export_of(*statements: Any, **accounts: Any) -> dict[str, Any]:
-    account = {"parent": "ann", "secretKey": "its secret", "status": "on"}
+    account = {"parent": "ann", "secretKey": "its secret", "status": "on", "sessionPolicy": None}
+    account["expiration"] = "1970-01-01T00:00:00Z"
     return {
         "policies": {"own": document(*statements)},
         "users": {"ann": {"secretKey": "her secret", "status": "enabled"}},
@@ -121,3 +122,24 @@ def test_an_invalid_policy_changes_nothing(store: ScriptedNode) -> None:
         result = key(store, "policy", "app", "-", input=text)
         assert (result.exit_code != 0, why in result.stderr) == (True, True)
     assert stored(store)["app"]["policy"] is None
+
+
+def test_an_import_names_an_unknown_expiry_and_keeps_the_one_set_here(store: ScriptedNode) -> None:
+    export = export_of(READ, job={"expiration": "2099-01-01T00:00:00Z"}, new={})
+    run_import(store, export)
+    for account in export["svcaccts"].values():
+        del account["expiration"]
+    result = run_import(store, export)
+    named = [each["id"] for each in json.loads(result.stdout)["keys"] if each["problems"]]
+    assert (result.exit_code, named) == (1, ["new"])
+    assert "new: It never expires here." in result.stderr
+    assert stored(store)["job"]["expires"].startswith("2099")
+
+
+def test_an_import_names_a_user_that_may_work_despite_a_disabled_group(store: ScriptedNode) -> None:
+    export = export_of(READ)
+    export["groups"]["team"]["status"] = "disabled"
+    export["user_mappings"]["ann"] = {"policy": "own"}
+    result = run_import(store, export)
+    assert (result.exit_code, "ann" in stored(store)) == (1, False)
+    assert "`mc admin group rm ALIAS team ann`" in result.stderr

@@ -233,6 +233,7 @@ class FakeMinio:
             parts = dict.fromkeys(("groups", "group_mappings"), None) | {
                 "svcaccts": {
                     name: {"secretKey": f"{name}-secret", "parent": user, "status": "on"}
+                    | {"sessionPolicy": None, "expiration": "1970-01-01T00:00:00Z"}
                     for name, user in self.accounts.items()
                 },
                 "policies": self.users,

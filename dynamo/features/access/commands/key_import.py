@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from shlex import quote
 from zipfile import BadZipFile, ZipFile
 
@@ -20,8 +20,10 @@ from dynamo.features.access.commands.key_lookup import (
     warn_if_open,
 )
 from dynamo.features.access.commands.minio_export import (
+    INVALID_EXPORT_ERRORS,
     ROOT_KEY_NAME,
     ExportedKey,
+    explain_unknown_expiry,
     list_external_users,
     list_keys,
     read_export,
@@ -106,7 +108,7 @@ def import_keys(
             reason = f"Not imported, because its user {key.user} was revoked here."
             report = _ImportReport(key.id, "skipped", [reason])
         else:
-            report = import_key(client, key, existing_keys.get(key.id))
+            report = _import_with_expiry(client, key, existing_keys.get(key.id))
         if report.warnings == [_REVOKED]:
             revoked_ids.add(key.id)
         reports.append(_print_report(report))
@@ -118,8 +120,8 @@ def import_keys(
     click.echo(f"Keys: {counts or 'none in the export'}.", err=True)
     if failed_ids := [report.id for report in reports if report.problems]:
         raise Failure(
-            f"The permissions of {escape_control_chars(render_names(failed_ids))} differ from "
-            "MinIO's. `dynamo key policy KEY FILE` sets another policy."
+            f"The permissions of {escape_control_chars(render_names(failed_ids))} may differ from "
+            "MinIO's, as explained above. `dynamo key policy KEY FILE` sets another policy."
         )
 
 
@@ -154,7 +156,7 @@ def _read_export_file(file: str, root_users: list[str]) -> tuple[list[ExportedKe
         with ZipFile(file) as archive:
             export = read_export(archive)
         return list(list_keys(export, root_users)), list_external_users(export)
-    except (OSError, BadZipFile, KeyError, ValueError, TypeError, AttributeError, RecursionError):
+    except (OSError, BadZipFile, *INVALID_EXPORT_ERRORS):
         message = f"{escape_control_chars(file)} is not a file of `mc admin cluster iam export`."
         raise Failure(message, EXIT_USAGE) from None
 
@@ -170,7 +172,8 @@ def _is_root(key: Json) -> bool:
 def describe_policies(key: ExportedKey) -> str:
     limit = ", limited by a session policy" if key.session_policy else ""
     policies = (", ".join(key.policies) or "none") + limit
-    text = f"disabled: {key.disabled}" if key.disabled else policies
+    expiry = ", expiry unknown" if key.is_expiry_unknown else ""
+    text = f"disabled: {key.disabled}" if key.disabled else policies + expiry
     return append_account(text, key.service_account)
 
 
@@ -185,12 +188,25 @@ def _print_report(report: _ImportReport) -> _ImportReport:
 def _disable_key(client: NodeClient, key: ExportedKey) -> _ImportReport:
     path = f"/v1/keys/{quote_segment(key.id)}/disable"
     response = client.request("POST", path, body={"secret": key.secret}, accept=(400, 404, 409))
+    doubts = [key.doubt] if key.doubt else []
     if response.status == 204:
-        return _ImportReport(key.id, "disabled", [f"Disabled, because {key.disabled}."])
+        return _ImportReport(key.id, "disabled", [f"Disabled, because {key.disabled}."], doubts)
     if response.json()["code"] == "no_such_key":
-        return _ImportReport(key.id, "skipped", [f"Not imported, because {key.disabled}."])
+        return _ImportReport(key.id, "skipped", [f"Not imported, because {key.disabled}."], doubts)
     problem = f"Not disabled here, although {key.disabled}. {response.json()['detail']}"
     return _ImportReport(key.id, problems=[problem])
+
+
+def _import_with_expiry(
+    client: NodeClient, key: ExportedKey, existing_key: Json | None
+) -> _ImportReport:
+    """Import a key. If its expiry is unknown, keep the one that it has here."""
+    if key.is_expiry_unknown and existing_key is not None:
+        key = replace(key, expires=existing_key["expires"])
+    report = import_key(client, key, existing_key)
+    if key.is_expiry_unknown and not key.expires and report.outcome not in ("skipped", "failed"):
+        report.problems.append(f"It never expires here. {explain_unknown_expiry(key.user)}")
+    return report
 
 
 def import_key(client: NodeClient, key: ExportedKey, existing_key: Json | None) -> _ImportReport:

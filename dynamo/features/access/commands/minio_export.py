@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
+from shlex import quote
 from typing import Any
 from zipfile import ZipFile
 
@@ -27,6 +28,12 @@ _INTERNAL_CLAIMS = frozenset(
 )
 """The claims of MinIO-internal access keys. Any other claim indicates an LDAP or OpenID user."""
 
+_ENABLED = ("on", "enabled")
+_DISABLED = ("off", "disabled")
+
+INVALID_EXPORT_ERRORS = (KeyError, ValueError, TypeError, AttributeError, RecursionError)
+"""What the functions of this module raise if an export lacks a field that they need."""
+
 
 @dataclass
 class ExportedKey:
@@ -40,9 +47,14 @@ class ExportedKey:
 
     session_policy: str = ""
     expires: str | None = None
+    is_expiry_unknown: bool = False
+    """True if the export does not say whether the key expires."""
 
     disabled: str = ""
     """Why the key is disabled in MinIO, or "" if it is enabled."""
+
+    doubt: str = ""
+    """If a key that counts as `disabled` may still work in MinIO: why, and what to do."""
 
     problems: list[str] = field(default_factory=list)
     """A sentence for each permission that cannot be imported."""
@@ -53,6 +65,11 @@ class ExportedKey:
     @property
     def service_account(self) -> ServiceAccount | None:
         return None if self.user in ("", self.id) else ServiceAccount(self.user, self.account_name)
+
+    def disable(self, reason: str, doubt: str = "") -> None:
+        """Mark the key as disabled. A reason without a doubt prevails."""
+        if not (doubt and self.disabled):
+            self.disabled, self.doubt = reason, doubt
 
     def assign_deny_all_policy(self, reason: str) -> None:
         """Assign a deny-all policy, since skipping only an unsupported part could widen access."""
@@ -100,16 +117,27 @@ def make_root_key(name: str, secret: str) -> ExportedKey:
     )
 
 
+def explain_unknown_expiry(user: str = "") -> str:
+    return (
+        "This MinIO exports no expiry dates; newer releases do. "
+        f"`mc admin user svcacct ls ALIAS {quote(user or 'USER')}` shows them, and `expires` in "
+        "a file for `dynamo apply` sets them here."
+    )
+
+
 def _read_account(
     export: Mapping[str, Json], name: str, account: Json, root_users: Collection[str]
 ) -> ExportedKey:
     key = ExportedKey(name, account["secretKey"], account["parent"])
     key.account_name = str(account.get("name") or "")[:255]
+    # Older releases omit the field. Newer ones write the year 1970 for "never".
+    key.is_expiry_unknown = not account.get("expiration")
     if (account.get("expiration") or "") > "1971":
         key.expires = account["expiration"]
     session = account.get("sessionPolicy") or {}
     if session.get("Version") or session.get("ID") or session.get("Statement") is not None:
         key.session_policy = _encode_policy(session)
+    # Older releases export no claims. Their external users are then missing from the export.
     if not _INTERNAL_CLAIMS.issuperset(account.get("claims") or ()):
         key.assign_deny_all_policy(
             f"Its user {key.user!r} comes from LDAP or OpenID, which is not supported."
@@ -123,28 +151,48 @@ def _read_account(
             f"Its user {key.user!r} is not in the export. If that is MinIO's current root user, "
             "repeat the import with --root-user."
         )
-    if account["status"] not in ("on", "enabled"):
-        key.disabled = "it is disabled in MinIO"
+    if "sessionPolicy" not in account:
+        key.assign_deny_all_policy("The export does not say whether a session policy limits it.")
+    _apply_status(key, "it", account)
     return key
+
+
+def _apply_status(key: ExportedKey, subject: str, entry: Json) -> None:
+    if entry.get("status") in _DISABLED:
+        key.disable(f"{subject} is disabled in MinIO")
+    elif entry.get("status") not in _ENABLED:
+        key.disable(
+            f"{subject} has no known status in MinIO",
+            "It may still work there. Enable or disable it with `mc admin`, and try again.",
+        )
 
 
 def _inherit_from_user(export: Mapping[str, Json], key: ExportedKey) -> None:
     """Give a key the status and the policies of its user and of the user's groups."""
+    _apply_status(key, f"the user {key.user!r}", export["users"][key.user])
     mappings = [export["user_mappings"].get(key.user)]
+    disabled_groups = []
     for name, group in export["groups"].items():
-        if key.user in (group["members"] or ()):
+        if key.user not in (group["members"] or ()):
+            continue
+        if group.get("status") in _DISABLED:
+            disabled_groups.append(name)
+        else:
+            _apply_status(key, f"the group {name!r}", group)
             mappings.append(export["group_mappings"].get(name))
-            if group["status"] != "enabled":
-                key.disabled = f"the group {name!r} is disabled in MinIO"
-    if export["users"][key.user]["status"] != "enabled":
-        key.disabled = f"the user {key.user!r} is disabled in MinIO"
-    names = {
-        name.strip() for mapping in mappings if mapping for name in mapping["policy"].split(",")
-    }
+    lists = (mapping["policy"] for mapping in mappings if mapping is not None)
+    names = {name.strip() for text in lists for name in text.split(",")}
     policies = export["policies"]
     key.policies = {
         name: _encode_policy(policies[name]) for name in sorted(names) if name in policies
     }
+    for name in disabled_groups:
+        doubt = (
+            "An older MinIO still gives such a user its other policies. If the key is in use, run "
+            f"`mc admin group rm ALIAS {quote(name)} {quote(key.user)}`, and otherwise "
+            f"`mc admin user disable ALIAS {quote(key.user)}`. Then try again."
+        )
+        key.disable(f"the group {name!r} is disabled in MinIO", doubt if key.policies else "")
 
 
 def _validate_policies(key: ExportedKey) -> ExportedKey:

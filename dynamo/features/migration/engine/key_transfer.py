@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from shlex import quote
 from typing import Literal
 
 import attrs
+from msgspec.structs import replace
 
 from dynamo.features.access.commands.key_import import describe_policies, import_key
 from dynamo.features.access.commands.key_lookup import fetch_keys
 from dynamo.features.access.commands.minio_export import (
+    INVALID_EXPORT_ERRORS,
     ROOT_KEY_NAME,
     ExportedKey,
     Json,
+    explain_unknown_expiry,
     list_external_users,
     list_keys,
     make_root_key,
@@ -41,6 +44,9 @@ class PlannedKey:
     reason: str = ""
     consent: Consent = ""
     """The consent without which a new key is not added."""
+
+    may_outlast_source: bool = False
+    """True if the key has no expiry here, and may have one in MinIO."""
 
     def describe(self) -> tuple[str, str, str]:
         """Return the key's row in the preview."""
@@ -85,8 +91,17 @@ class KeyTransfer:
                 _follow_user(planned, keys[planned.key.user])
             if planned.outcome == "new" and REFUSED_POLICY in planned.key.policies:
                 self.report.add_loss(f"{planned.key.id}: {' '.join(planned.key.problems)}")
-        self._warn_of_deleted_keys({*keys, *store.export["svcaccts"]})
+        self._name_unknown_expiries(keys.values())
+        self._warn_of_deleted_keys({*keys, *store.export["users"], *store.export["svcaccts"]})
         return list(keys.values())
+
+    def _name_unknown_expiries(self, keys: Iterable[PlannedKey]) -> None:
+        if ids := [k.key.id for k in keys if k.may_outlast_source and k.outcome != "skipped"]:
+            self.report.add_loss(
+                f"These service accounts would never expire here: {', '.join(ids)}. "
+                f"{explain_unknown_expiry()} Remove the expired accounts from MinIO, finish with "
+                "--accept-loss, and then set the dates of the others."
+            )
 
     def _warn_of_deleted_keys(self, source_ids: Collection[str]) -> None:
         """Name the imported keys that MinIO lacks. They may come from another MinIO."""
@@ -98,17 +113,26 @@ class KeyTransfer:
                     f"have it. If it was deleted there, run `dynamo key rm {quote(key['id'])}`."
                 )
 
-    def _list_keys(self, export: Mapping[str, Json]) -> Iterator[tuple[ExportedKey, bool]]:
-        """Yield each key, and whether it is root's."""
+    def _list_keys(self, export: Mapping[str, Json]) -> list[tuple[ExportedKey, bool]]:
+        """Return each key, and whether it is root's."""
         own_key = self.store.client.key
+        try:
+            keys = list(list_keys(export, [own_key.id] if self.store.is_root else []))
+        except INVALID_EXPORT_ERRORS as error:
+            keys = []
+            self.report.add_loss(
+                "The users and service accounts stay behind, because MinIO's export has an unknown "
+                f"format ({error!r}). Create them with `dynamo key make --id ID --secret -`."
+            )
         if self.store.is_root:
-            yield make_root_key(own_key.id, own_key.secret), True
-        else:
-            self.report.warn("Root's keys are copied only if the command has MinIO's root key.")
-        root_users = [own_key.id] if self.store.is_root else []
-        for key in list_keys(export, root_users):
-            if root_users or key.user in export["users"]:
-                yield key, False
+            return [(make_root_key(own_key.id, own_key.secret), True), *((k, False) for k in keys)]
+        self.report.warn("Root's keys are copied only if the command has MinIO's root key.")
+        if ids := [k.id for k in keys if k.user not in export["users"] and not k.disabled]:
+            self.report.add_loss(
+                f"These service accounts stay behind, because their user is unknown: "
+                f"{format_names(ids)}. Use MinIO's root key."
+            )
+        return [(key, False) for key in keys if key.user in export["users"]]
 
     def _plan_key(self, key: ExportedKey, is_root: bool, other_names: list[str]) -> PlannedKey:
         expires_s = iso_to_epoch_seconds(key.expires)
@@ -126,22 +150,16 @@ class KeyTransfer:
         if found.is_outdated:
             has_other_secret = "secret" in found.differences
             self.report.add_loss(_describe_outdated_key(key, has_other_secret=has_other_secret))
-        if found.differences:
-            names = format_names(found.differences)
-            return PlannedKey(key, "differs", f"The key here has another {names}, and is kept.")
-        if found.status == "exists":
-            return PlannedKey(key, "same")
-        if found.status == "revoked":
-            return PlannedKey(key, "skipped", _REVOKED)
-        if key.disabled:
-            return PlannedKey(key, "skipped", "It is not in use.")
-        if is_root:
-            return PlannedKey(key, "new", "It is MinIO's root key, and opens all buckets.", "root")
-        if names := format_names(
-            list_reached_buckets(key.policies.values(), key.session_policy, other_names)
-        ):
-            return PlannedKey(key, "new", f"It would also reach {names}.", "wide")
-        return PlannedKey(key, "new", " ".join(key.problems))
+        differences = set(found.differences)
+        if key.is_expiry_unknown:
+            found = replace(found, differences=[n for n in found.differences if n != "expiry"])
+        planned = _choose_outcome(key, found, is_root, other_names)
+        planned.may_outlast_source = key.is_expiry_unknown and not (
+            key.disabled or differences & {"expiry", "secret", "status"}
+        )
+        if key.doubt and found.status == "missing":
+            self.report.add_loss(f"{key.id}: Not added, because {key.disabled}. {key.doubt}")
+        return planned
 
     def check_unchanged(self, planned_keys: list[PlannedKey]) -> None:
         """Report the keys that have changed in MinIO since the plan, and do not add those."""
@@ -184,13 +202,35 @@ class KeyTransfer:
                 self.report.warn(f"{key_id}: {planned.reason}")
 
 
+def _choose_outcome(
+    key: ExportedKey, found: KeyComparison, is_root: bool, other_names: list[str]
+) -> PlannedKey:
+    if found.differences:
+        names = format_names(found.differences)
+        return PlannedKey(key, "differs", f"The key here has another {names}, and is kept.")
+    if found.status == "exists":
+        return PlannedKey(key, "same")
+    if found.status == "revoked":
+        return PlannedKey(key, "skipped", _REVOKED)
+    if key.disabled:
+        return PlannedKey(key, "skipped", "It may be in use." if key.doubt else "It is not in use.")
+    if is_root:
+        return PlannedKey(key, "new", "It is MinIO's root key, and opens all buckets.", "root")
+    if names := format_names(
+        list_reached_buckets(key.policies.values(), key.session_policy, other_names)
+    ):
+        return PlannedKey(key, "new", f"It would also reach {names}.", "wide")
+    return PlannedKey(key, "new", " ".join(key.problems))
+
+
 def _describe_outdated_key(key: ExportedKey, *, has_other_secret: bool) -> str:
     """State the difference. Only the operator knows which side is right."""
     key_id = quote(key.id)
     sentences = [f"{key.id}: It keeps its access here."]
     if key.disabled:
+        state = "may no longer work" if key.doubt else "no longer works"
         sentences.append(
-            "It no longer works in MinIO. If its application should lose access, run "
+            f"It {state} in MinIO. If its application should lose access, run "
             f"`dynamo key rm {key_id}`."
         )
     if has_other_secret:
