@@ -21,7 +21,9 @@ from dynamo.errors import (
     OperationRefused,
     UnsupportedFeature,
 )
+from dynamo.features.access.rules.bucket_rules import BLOCK
 from dynamo.features.feed.reader import FeedReader
+from dynamo.features.migration.rules.policies import close_public_acls
 from dynamo.features.migration.rules.protocol import (
     BegunRun,
     OfRun,
@@ -186,7 +188,7 @@ class BucketMigrations:
         changes = _follow_source(converter, bucket.properties, state, request.settings, True)
         if losses := [loss for loss in converter.losses if loss not in request.accepted_losses]:
             raise OperationRefused("settings_changed", f"{losses[0]} Run the command again.")
-        changes |= _ENDED
+        changes |= _list_ending_changes(bucket.properties, str(changes.get(BLOCK) or ""))
         check_configuration_size(write_settings(bucket, changes, bucket.revision + 1).properties)
         await remove_all_uploads(self.coordinator, bucket.name)
         # The record comes first, so that no bucket is ever finished without one.
@@ -208,13 +210,13 @@ class BucketMigrations:
         await buckets.change_settings(bucket.name, edit)
 
     async def abandon(self, name: str) -> None:
-        """Admit clients, and apply nothing. Raises `NoSuchBucket`."""
+        """Admit clients, and apply no setting of the source. Raises `NoSuchBucket`."""
         self.coordinator.replicas.require_joined()
         bucket = await self.coordinator.buckets.read_latest(check_bucket(name))
         if not bucket.exists:
             raise NoSuchBucket(name)
         if state_of(bucket.properties):
-            await self.coordinator.change_documents(name, lambda _: _ENDED)
+            await self.coordinator.change_documents(name, _list_ending_changes)
         await remove_all_uploads(self.coordinator, name)
 
     def _make_converter(
@@ -227,10 +229,15 @@ class BucketMigrations:
         return SettingsConverter(
             require_extension(coordinator.extensions.settings, "bucket settings"),
             bucket.name,
-            source.is_minio,
+            source,
             self.webhooks.list_allowed(bucket),
             WebhookStart(start_id, feed_position, coordinator.wall_ms()),
         )
+
+
+def _list_ending_changes(properties: BucketProperties, source_block: str = "") -> dict[str, str]:
+    """Return the changes that admit clients, whose ACLs must not publish what was private."""
+    return {**_ENDED, BLOCK: close_public_acls(properties.document(BLOCK), source_block)}
 
 
 def _follow_source(

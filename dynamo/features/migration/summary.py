@@ -132,7 +132,8 @@ def conclude(run: MigrationRun, *, accepts_loss: bool) -> None:
         print_message(message)
     if statuses["finished"]:
         print_message(
-            f"Finished {format_count(statuses['finished'], 'bucket')}. Clients can now write here."
+            f"Finished {format_count(statuses['finished'], 'bucket')}. Clients can now write here. "
+            "A migrated bucket ignores public ACLs, unless you have allowed them here."
         )
     is_blocked = context.is_finish and not context.is_dry_run and statuses["migrating"]
     prefix = "The migration is not finished. " if is_blocked else ""

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import json
 
+import msgspec
 import pytest
 
+from dynamo.features.access.rules.bucket_rules import PublicAccessBlock
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.migration.rules.policies import (
+    close_public_acls,
     convert_minio_policy,
     list_reached_buckets,
-    may_allow_uploads,
 )
 from tests.features.access.policies import allow, deny, document
 
@@ -52,18 +54,26 @@ def test_only_a_deny_is_extended_to_versions(field, actions, converted):
     ]
 
 
+def block(flags):
+    """Return a block whose four flags are the digits of a text, or "" for an empty text."""
+    return flags and msgspec.json.encode(PublicAccessBlock(*(f == "1" for f in flags))).decode()
+
+
 @pytest.mark.parametrize(
-    ("statement", "may_upload"),
+    ("own", "source", "result"),
     [
-        (allow("PutObject", "box/*"), True),
-        (allow("Put*", "box/*"), True),
-        ({"Effect": "Allow", "NotAction": "s3:GetObject"}, True),
-        (allow("GetObject", "box/*"), False),
-        (deny("PutObject", "box/*"), False),
+        ("", "", "0100"),
+        ("", "0000", "0100"),
+        ("", "0011", "0111"),
+        ("", "1000", "1000"),
+        ("0000", "", "0000"),
+        ("0010", "", "0110"),
+        ("1000", "1111", "1000"),
+        ("1111", "", "1111"),
     ],
 )
-def test_a_policy_may_allow_uploads(statement, may_upload):
-    assert may_allow_uploads(text(statement)) == may_upload
+def test_only_an_open_block_of_the_bucket_s_own_allows_public_acls(own, source, result):
+    assert close_public_acls(block(own), block(source)) == block(result)
 
 
 def test_a_name_with_a_star_is_not_everybody():

@@ -21,7 +21,6 @@ from dynamo.features.migration.rules.plan import Copy, Removal, pair_files, plan
 from dynamo.features.migration.rules.policies import (
     convert_minio_policy,
     list_reached_buckets,
-    may_allow_uploads,
 )
 from dynamo.features.migration.rules.verification import ContentMismatch, ContentVerifier
 from dynamo.features.record_transfer.rules.histories import list_histories
@@ -204,21 +203,6 @@ def test_neither_a_key_nor_a_version_id_gets_past_a_deny(denied, expected):
         allowing | limit,
         denying | limit | ({"Action": expected} if expected else {}),
     ]
-
-
-@pytest.mark.parametrize(
-    ("effect", "actions", "expected"),
-    [
-        ("Allow", {"Action": "s3:Put*"}, True),
-        ("Allow", {"Action": ["s3:GetObject", "s3:PutObject"]}, True),
-        ("Allow", {"NotAction": "s3:GetObject"}, True),
-        ("Allow", {"Action": "s3:GetObject"}, False),
-        ("Deny", {"Action": "s3:PutObject"}, False),
-    ],
-)
-def test_a_policy_may_allow_uploads(effect, actions, expected):
-    statements = [{"Effect": "Allow", "Action": "s3:ListBucket"}, {"Effect": effect} | actions]
-    assert may_allow_uploads(json.dumps({"Statement": statements})) is expected
 
 
 def test_a_deny_of_a_named_user_leaves_the_other_statements_as_they_are():

@@ -1,4 +1,4 @@
-"""Converts MinIO's bucket policies, and finds the buckets that an imported key would reach."""
+"""Keeps access as narrow as in the source: bucket policies, ACLs, and the reach of keys."""
 
 from __future__ import annotations
 
@@ -7,6 +7,9 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
+import msgspec
+
+from dynamo.features.access.rules.bucket_rules import OPEN, PublicAccessBlock
 from dynamo.features.access.rules.minio_rules import parse_minio_policy
 from dynamo.features.access.rules.patterns import matches_pattern
 from dynamo.features.access.rules.policy_conditions import PolicyError
@@ -41,13 +44,17 @@ def convert_minio_policy(text: str) -> str:
     return json.dumps(policy | {"Statement": statements}) if statements else ""
 
 
-def may_allow_uploads(converted_text: str) -> bool:
-    """Return True if a valid policy may let clients upload. Conditions and denials are ignored."""
-    return any(
-        statement["Effect"] == "Allow"
-        and ("NotAction" in statement or _names_action(_list_actions(statement), "PutObject"))
-        for statement in json.loads(converted_text)["Statement"]
-    )
+def close_public_acls(own_block: str, source_block: str) -> str:
+    """Return the public access block with which a migration ends. "" stands for no block.
+
+    No source proves that a public ACL would publish a file there: MinIO and R2 have no ACLs, and
+    AWS can block them for a whole account. Only a block without any flag, set here, allows them.
+    """
+    text = own_block or source_block
+    block = msgspec.json.decode(text, type=PublicAccessBlock) if text else OPEN
+    if block.block_public_acls or (own_block and block == OPEN):
+        return text
+    return msgspec.json.encode(msgspec.structs.replace(block, ignore_public_acls=True)).decode()
 
 
 def _list_actions(statement: dict[str, Any]) -> list[str]:
