@@ -120,7 +120,7 @@ def command(
             _abandon(session, target, _parse_url(url).origin if has_url else "", names, choices)
             return
         client = _connect(session, _parse_url(url), source_ca, limit or 0)
-        store = SourceStore.identify(scope.enter_context(closing(client)))
+        store = SourceStore.identify(scope.enter_context(closing(client)), buckets)
         try:
             context = RunContext(
                 store,

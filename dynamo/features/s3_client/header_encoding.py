@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import re
+from contextlib import suppress
 from email.errors import HeaderParseError
 from email.header import decode_header
 from urllib.parse import quote_from_bytes
@@ -12,6 +13,8 @@ META = b"x-amz-meta-"
 
 _PLAIN = re.compile(rb"([!-~]+( [!-~]+)*)?")
 _FILE_NAME = re.compile(rb'\bfilename\s*=\s*(?:"((?:[^"\\]|\\.)*)"|([^;]*))', re.IGNORECASE)
+_UTF8_WORDS = re.compile(r"(=\?UTF-8\?[BQ]\?[^?\s]*\?= ?)+", re.IGNORECASE)
+_CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 _WORD_CHARS = 11
 """Number of 4-byte characters that fit in a 75-character RFC 2047 encoded word."""
 
@@ -51,6 +54,19 @@ def decode_value(name: bytes, value: bytes) -> str:
     """Decode a header value returned by the target."""
     text = (_decode_rfc2047(value) if name.startswith(META) else value).decode(errors="replace")
     return re.sub("[\r\n\0]", " ", text)
+
+
+def decode_metadata(text: str) -> str:
+    """Return a metadata value as it was stored, from the form in which AWS and R2 send it.
+
+    They encode only what is not ASCII. Any other value, and one that no header can hold, stays.
+    """
+    with suppress(UnicodeError):
+        if _UTF8_WORDS.fullmatch(text):
+            decoded = _decode_rfc2047(text.encode()).decode()
+            if not decoded.isascii() and not _CONTROL.search(decoded):
+                return decoded
+    return text
 
 
 def _encode_file_name(match: re.Match[bytes]) -> bytes:

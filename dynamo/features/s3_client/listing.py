@@ -1,4 +1,4 @@
-"""Builds and parses S3 listing requests to a mirror's target."""
+"""Builds and parses S3 listing requests to another store."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Signs requests to a remote with SigV4, adapting to its region and clock."""
+"""Signs requests to another store with SigV4, adapting to its region and clock."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
-from typing import Protocol
 
 import attrs
 
@@ -18,6 +17,7 @@ from dynamo.features.access.rules.signature_v4 import (
     sign,
     signing_key,
 )
+from dynamo.features.s3_client.responses import ErrorResponse
 from dynamo.text.keys import StoreKey
 from dynamo.text.urls import TargetUrl
 
@@ -27,14 +27,6 @@ _REGION_IN_HOST = re.compile(
     r"(?:^|\.)s3[.-](?:.*\.)?([a-z]{2}(?:-[a-z]+)+-[0-9]+)\.(?:vpce\.)?"
     r"(?:amazonaws\.com(?:\.cn)?|backblazeb2\.com)$"
 )
-
-
-class Refusal(Protocol):
-    """An error response. The command line, which has no `StoreRefused`, also signs requests."""
-
-    store_code: str
-    region: str
-    date: str
 
 
 def guess_region(url: TargetUrl, region: str) -> str:
@@ -49,7 +41,7 @@ class S3RequestSigner:
     region: str
     wall_ms: Callable[[], int]
     _ahead_s: float = 0.0
-    """Seconds by which the target's clock is ahead of this node's."""
+    """Seconds by which the store's clock is ahead of ours."""
 
     def sign(self, line: SignedRequestParts, key: StoreKey) -> dict[bytes, bytes]:
         now = datetime.fromtimestamp(self.wall_ms() / 1000 + self._ahead_s, UTC)
@@ -71,12 +63,12 @@ class S3RequestSigner:
         fields[b"authorization"] = b"%b Credential=%b/%b, SignedHeaders=%b, Signature=%b" % parts
         return fields
 
-    def adapt_to_error(self, error: Refusal) -> bool:
+    def adapt_to_error(self, error: ErrorResponse) -> bool:
         """Adopt the region or time from an error response. Return False if it has neither."""
-        if error.store_code in ("AuthorizationHeaderMalformed", "InvalidRegion") and error.region:
+        if error.code in ("AuthorizationHeaderMalformed", "InvalidRegion") and error.region:
             self.region = error.region
             return True
-        if error.store_code == "RequestTimeTooSkewed":
+        if error.code == "RequestTimeTooSkewed":
             with suppress(ValueError, OverflowError):
                 target_time = parsedate_to_datetime(error.date).replace(tzinfo=UTC).timestamp()
                 self._ahead_s = target_time - self.wall_ms() / 1000

@@ -166,6 +166,8 @@ class FakeMinio:
             return self._serve_file(bucket.files.get(key, []), query, headers)
         if "versions" in query or "list-type" in query:
             return self._list(bucket, query)
+        if "uploads" in query:
+            return xml("<ListMultipartUploadsResult/>")
         document = bucket.documents.get(next(iter(query)))
         return Reply(200, document) if document else error(404, "NoSuchConfiguration")
 
@@ -174,7 +176,8 @@ class FakeMinio:
         rows = [
             (key, version)
             for key in sorted(bucket.files, reverse=not self.is_minio)
-            if key.startswith(query["prefix"]) and key.rpartition("/")[0] not in bucket.files
+            if key.startswith(query.get("prefix", ""))
+            and key.rpartition("/")[0] not in bucket.files
             for version in bucket.files[key][: None if with_versions else 1]
             if with_versions or version.parts
         ]

@@ -116,10 +116,7 @@ class BucketSync:
             context.progress.advance(len(page))
             is_empty &= not page
             blind_spot.add_keys(entry.key for entry in page)
-        if keys := context.store.list_upload_keys(self.name):
-            self.report.add_loss(
-                f"Unfinished uploads stay behind, such as {format_names(set(keys))}."
-            )
+        self._check_uploads()
         if context.store.identity.is_minio:
             search = HiddenKeySearch(self._files, context.inventory, context.progress)
             try:
@@ -133,6 +130,21 @@ class BucketSync:
                     "Could not search for the keys that MinIO does not list, such as a/b beside "
                     f"a. {error}{advice}"
                 )
+
+    def _check_uploads(self) -> None:
+        try:
+            keys = self.context.store.list_upload_keys(self.name)
+        except SourceError as error:
+            if error.is_temporary:
+                raise
+            self.report.add_loss(
+                f"Unfinished uploads may stay behind, since they could not be listed. {error} "
+                "Check that the key has the permission s3:ListBucketMultipartUploads."
+            )
+            return
+        if keys:
+            names = format_names(set(keys))
+            self.report.add_loss(f"Unfinished uploads stay behind, such as {names}.")
 
     def plan(self, *, is_check: bool = False) -> None:
         """Compare the listing with the copies. A check leaves out the reviews that are routine."""

@@ -12,14 +12,13 @@ from dynamo.features.migration.engine.store import SourceStore
 from dynamo.features.migration.rules.entries import (
     Headers,
     SourceEntry,
+    decode_headers,
     normalize_etag,
     parse_entries,
-    read_attributes,
 )
-from dynamo.features.migration.rules.protocol import PARTS_MAX, Attributes
+from dynamo.features.migration.rules.protocol import PARTS_MAX
 from dynamo.features.migration.rules.verification import count_parts
 from dynamo.features.s3_client.listing import make_listing_query
-from dynamo.features.tags.rules import decode_tags
 
 PAGE_SIZE = 1000
 
@@ -27,7 +26,6 @@ EMPTY_PAGES_MAX = 1000
 """How many pages in a row may be empty, before a listing counts as endless."""
 
 _WITH_CHECKSUM = {"x-amz-checksum-mode": "ENABLED"}
-_LOCK_PREFIX = "x-amz-object-lock-"
 
 
 class VersionChanged(SourceError):
@@ -89,7 +87,7 @@ class SourceFiles:
                 "GET", self._path(key), self._query(version_id), {"range": "bytes=0-0"}
             )
         except SourceError as error:
-            if error.status in (405, 416):  # It is a delete marker, or empty.
+            if error.status in (405, 416) or error.is_archived:  # Or a delete marker, or empty.
                 return True
             if error.is_absence:
                 return False
@@ -102,7 +100,7 @@ class SourceFiles:
 
     def describe(self, entry: SourceEntry) -> Headers:
         """Return the headers of a listed version. Raises `VersionChanged`."""
-        return _require_version(entry, self.head(entry.key, entry.version_id))
+        return self._decode(_require_version(entry, self.head(entry.key, entry.version_id)))
 
     def open(self, entry: SourceEntry, span: tuple[int, int] | None = None) -> SourceResponse:
         """Request a listed version, or a half-open range of it. Raises `VersionChanged`."""
@@ -110,7 +108,7 @@ class SourceFiles:
         query = self._query(entry.version_id)
         response = self.store.client.open("GET", self._path(entry.key), query, headers)
         try:
-            _require_version(entry, response.headers)
+            response.headers = self._decode(_require_version(entry, response.headers))
             if span and response.headers.get("content-range") != (
                 f"bytes {span[0]}-{span[1] - 1}/{entry.size}"
             ):
@@ -129,7 +127,7 @@ class SourceFiles:
             try:
                 headers = self.store.client.head(self._path(entry.key), query)
             except SourceError as error:
-                if error.status not in (400, 416, 501):
+                if error.status not in (400, 416, 501) or error.is_temporary:
                     raise
                 return []
             length = headers.get("content-length", "")
@@ -139,40 +137,13 @@ class SourceFiles:
             sizes.append(int(length))
         return sizes if sum(sizes) == entry.size else []
 
-    def read_attributes(
-        self, entry: SourceEntry, headers: Headers, *, had_tags: bool = False
-    ) -> Attributes:
-        """Return the tags and locks of a version that has these headers.
-
-        Listings and headers omit what the key may not read. So an omission is confirmed by a
-        request, which fails for such a key.
-        """
-        tags = decode_tags(entry.attributes.tags) if entry.attributes else {}
-        if int(headers.get("x-amz-tagging-count") or 0) != len(tags) or (had_tags and not tags):
-            elements = self._read_document(entry, "tagging").iterfind("TagSet/Tag")
-            tags = {tag.findtext("Key", ""): tag.findtext("Value", "") for tag in elements}
-        locks = dict(headers)
-        if self.may_have_locks and not self.store.is_root:
-            if _LOCK_PREFIX + "mode" not in locks:
-                root = self._read_document(entry, "retention")
-                locks[_LOCK_PREFIX + "mode"] = root.findtext("Mode", "")
-                locks[_LOCK_PREFIX + "retain-until-date"] = root.findtext("RetainUntilDate", "")
-            if _LOCK_PREFIX + "legal-hold" not in locks:
-                is_held = self._read_document(entry, "legal-hold").findtext("Status") == "ON"
-                locks[_LOCK_PREFIX + "legal-hold"] = "ON" if is_held else ""
-        try:
-            return read_attributes(locks, tags.items())
-        except ValueError as error:
-            raise SourceError(f"Its lock {error}.", 200) from None
-
-    def _read_document(self, entry: SourceEntry, name: str) -> Element:
+    def read_document(self, entry: SourceEntry, name: str) -> Element:
         query = self._query(entry.version_id) | {name: ""}
-        try:
-            return self.store.client.get_xml(self._path(entry.key), query)
-        except SourceError as error:
-            if error.status not in (400, 404) or error.is_absence or name == "tagging":
-                raise
-            return Element("None")
+        return self.store.client.get_xml(self._path(entry.key), query)
+
+    def _decode(self, headers: Headers) -> dict[str, str]:
+        """MinIO sends metadata as it was stored."""
+        return dict(headers) if self.store.identity.is_minio else decode_headers(headers)
 
     def _path(self, key: str) -> str:
         return f"/{self.bucket}/{key}"

@@ -22,6 +22,11 @@ VERSION_WEIGHT_BYTES = 128 * 1024
 KEPT_MESSAGES_MAX = 1000
 """How many messages of a bucket --json repeats. All of them are printed."""
 
+_POSTPONED = (
+    "The source cannot serve some files now, so the bucket stays unfinished. Run the command again "
+    "when the source is healthy. If a file is damaged for good, delete it there first."
+)
+
 
 class Progress:
     """Shows the progress of the current phase. Threads may share it."""
@@ -91,6 +96,9 @@ class Report:
     error: str = ""
     """Why the bucket could not be compared or copied."""
 
+    is_temporary: bool = False
+    """True if that may pass by itself."""
+
     _lock: Lock = attrs.field(factory=Lock)
 
     def count(self, **amounts: int) -> None:
@@ -105,9 +113,17 @@ class Report:
     def warn(self, message: str) -> None:
         self._add(self.warnings, "Warning: ", message, "")
 
-    def fail(self, message: str) -> None:
+    def postpone(self, message: str, key: str) -> None:
+        """Name a file that the source cannot serve now. No option finishes its bucket."""
+        self._add([], "", message, key)
+        with self._lock:
+            if not self.error:
+                self.fail(_POSTPONED, is_temporary=True)
+
+    def fail(self, message: str, *, is_temporary: bool = False) -> None:
         self.status = "failed"
         self.error = message
+        self.is_temporary = is_temporary
         print_message(f"{self.subject}: {message}")
 
     def _add(self, messages: list[str], prefix: str, message: str, key: str) -> bool:

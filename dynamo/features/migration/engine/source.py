@@ -1,14 +1,11 @@
-"""Sends signed requests to the source. It can send only GET and HEAD."""
+"""Sends the requests of the S3 client to the source. It can send only GET and HEAD."""
 
 from __future__ import annotations
 
-import hashlib
-import re
 from collections.abc import Iterator, Mapping
-from contextlib import closing, suppress
+from contextlib import closing
 from threading import Lock
 from typing import Literal
-from urllib.parse import quote, urlencode
 from xml.etree.ElementTree import Element
 
 from dynamo.bounds import backoff
@@ -17,7 +14,8 @@ from dynamo.client.login import Login
 from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import Timing
 from dynamo.client.transport import ConnectionPools, StreamedResponse
-from dynamo.features.access.rules.signature_v4 import SignedRequestParts
+from dynamo.features.s3_client.requests import S3Request
+from dynamo.features.s3_client.responses import KEY_CODES, TOKEN_CODES, ErrorResponse
 from dynamo.features.s3_client.signing import S3RequestSigner, guess_region
 from dynamo.text.keys import StoreKey
 from dynamo.text.phrases import escape_control_chars
@@ -34,32 +32,44 @@ PIECE_BYTES = 1024 * 1024
 LIMITED_PIECE_BYTES = 32 * 1024
 """Under a rate limit, small pieces keep each connection from falling silent."""
 
-_EMPTY_HASH = hashlib.sha256().hexdigest().encode()
+_TEMPORARY_CODES = ("RequestTimeout", "RequestTimeTooSkewed", "KMS.ThrottlingException")
+"""These come with status 400 or 403."""
+
+_RETRY_ADVICE = "Check that the source is available at this URL, and run the command again."
 
 
 class SourceError(Exception):
     """The source has refused a request, or has not answered it properly (`status` 0)."""
 
-    def __init__(self, message: str, status: int = 0, store_code: str = "") -> None:
+    def __init__(self, message: str, status: int = 0, code: str = "") -> None:
         super().__init__(escape_control_chars(message))
         self.status = status
-        self.store_code = store_code
-        self.region = ""
-        self.date = ""
+        self.code = code
 
     @property
     def is_temporary(self) -> bool:
-        return self.status in (0, 408, 429) or (self.status >= 500 and self.status != 501)
+        is_server_error = self.status >= 500 and self.status != 501
+        return is_server_error or self.status in (0, 408, 429) or self.code in _TEMPORARY_CODES
 
     @property
     def is_absence(self) -> bool:
         """True if the store itself says that a file or version does not exist."""
-        return self.status == 404 and self.store_code in ("NoSuchKey", "NoSuchVersion")
+        return self.status == 404 and self.code in ("NoSuchKey", "NoSuchVersion")
+
+    @property
+    def is_archived(self) -> bool:
+        return self.code == "InvalidObjectState"
+
+    @property
+    def is_denial(self) -> bool:
+        return self.status in (401, 403) and not (self.is_archived or self.is_temporary)
 
     def to_failure(self, advice: str = "") -> Failure:
-        status = EXIT_DENIED if self.status in (401, 403) else EXIT_FAILURE
-        message = f"{self} {advice}".strip()
-        return Failure(message, EXIT_TEMPFAIL if self.is_temporary else status, ends_all=True)
+        """Return a failure that ends the run. `advice` is for an error that is not temporary."""
+        if self.is_temporary:
+            return Failure(f"{self} {_RETRY_ADVICE}", EXIT_TEMPFAIL, ends_all=True)
+        status = EXIT_DENIED if self.is_denial else EXIT_FAILURE
+        return Failure(f"{self} {advice}".strip(), status, ends_all=True)
 
 
 class RateLimit:
@@ -86,13 +96,12 @@ class SourceResponse:
 
     def __init__(self, response: StreamedResponse, limit: RateLimit) -> None:
         self.status = response.status
-        self.headers = dict[str, str]()
-        for name, raw_value in response.headers.raw_items():
-            value = raw_value
-            with suppress(UnicodeError):
-                value = raw_value.encode("latin-1").decode()
-            name = name.lower()
-            self.headers[name] = f"{self.headers[name]},{value}" if name in self.headers else value
+        self.raw_headers = dict[bytes, bytes]()
+        for text_name, text in response.headers.raw_items():
+            name, value = text_name.lower().encode("latin-1"), text.encode("latin-1")
+            earlier = self.raw_headers.get(name)
+            self.raw_headers[name] = value if earlier is None else b"%b,%b" % (earlier, value)
+        self.headers = {_decode(name): _decode(value) for name, value in self.raw_headers.items()}
         self._response = response
         self._limit = limit
 
@@ -150,18 +159,20 @@ class SourceClient:
         headers: Mapping[str, str] | None = None,
         timeout_s: float = RESPONSE_TIMEOUT_S,
     ) -> SourceResponse:
-        """Send a request, and repeat it after a temporary error. Raises `SourceError`."""
-        attempt = 0
-        while True:
+        """Send a request, and repeat it after a temporary error.
+
+        Raises `SourceError`, or `Failure` if no other request could succeed either.
+        """
+        fields = {name.encode(): value.encode() for name, value in (headers or {}).items()}
+        request = S3Request(self._signer, self.key, method, path, query or {}, fields)
+        for attempt in range(1, ATTEMPTS):
             try:
-                return self._send(method, quote(path), query or {}, headers or {}, timeout_s)
+                return self._exchange(request, timeout_s)
             except SourceError as error:
-                attempt += 1
-                is_adapted = self._signer.adapt_to_error(error)
-                if attempt == ATTEMPTS or not (is_adapted or error.is_temporary):
+                if not error.is_temporary:
                     raise
-                if not is_adapted:
-                    self.timing.sleep(backoff(attempt - 1, PAUSE_S))
+            self.timing.sleep(backoff(attempt - 1, PAUSE_S))
+        return self._exchange(request, timeout_s)
 
     def get(self, path: str, query: Mapping[str, str] | None = None) -> bytes:
         return self.open("GET", path, query).read_all()
@@ -175,30 +186,52 @@ class SourceClient:
     def head(
         self, path: str, query: Mapping[str, str], headers: Mapping[str, str] | None = None
     ) -> dict[str, str]:
-        response = self.open("HEAD", path, query, headers)
+        try:
+            response = self.open("HEAD", path, query, headers)
+        except SourceError as error:
+            if error.status in (400, 401, 403) and not error.code:
+                # Only a body tells an expired token from an error of this file.
+                self.open("GET", path, query).close()
+            raise
         response.read_all()
         return response.headers
 
-    def _send(
-        self,
-        method: str,
-        path: str,
-        query: Mapping[str, str],
-        headers: Mapping[str, str],
-        timeout_s: float,
+    def _exchange(self, request: S3Request, timeout_s: float) -> SourceResponse:
+        while (response := self._send(request, timeout_s)).status not in (200, 206):
+            body = response.read(ERROR_BYTES_MAX)
+            response.close()
+            error = ErrorResponse.parse(response.status, response.raw_headers, body)
+            if not request.correct(error):
+                raise _explain_error(error, response.status)
+        if request.is_decompressed(response.status, response.raw_headers):
+            return self._prefer_stored_bytes(request, response, timeout_s)
+        return response
+
+    def _prefer_stored_bytes(
+        self, request: S3Request, first: SourceResponse, timeout_s: float
     ) -> SourceResponse:
-        encoded_query = urlencode(query, quote_via=quote)
-        fields = {name.encode(): value.encode() for name, value in headers.items()}
-        fields[b"x-amz-content-sha256"] = _EMPTY_HASH
-        parts = SignedRequestParts(method.encode(), path.encode(), encoded_query.encode(), fields)
-        signed = {
-            n.decode(): v.decode("latin-1") for n, v in self._signer.sign(parts, self.key).items()
-        }
-        signed["host"] = self.url.authority
-        target = f"{path}?{encoded_query}" if query else path
+        unwanted = first
+        try:
+            second = self._send(request, timeout_s, accepts_compression=True)
+            if second.status not in (200, 206):
+                second.close()
+                raise SourceError(f"The source returned {second.status} for the stored bytes.")
+            if not request.is_decompressed(second.status, second.raw_headers):
+                return second
+            unwanted = second
+            return first
+        finally:
+            unwanted.close()
+
+    def _send(
+        self, request: S3Request, timeout_s: float, *, accepts_compression: bool = False
+    ) -> SourceResponse:
+        target, fields = request.encode(accepts_compression=accepts_compression)
+        headers = {name.decode(): value.decode("latin-1") for name, value in fields.items()}
+        headers["host"] = self.url.authority
         try:
             raw_response = self._pools.send(
-                self.url.origin, method, target, signed, None, timeout_s
+                self.url.origin, request.method, target.decode(), headers, None, timeout_s
             )
         except NetworkError as error:
             if error.is_untrusted:
@@ -210,23 +243,29 @@ class SourceClient:
             raise SourceError(
                 f"The source {self.url.origin} is not responding ({error})."
             ) from None
-        response = SourceResponse(raw_response, self._limit)
-        if response.status not in (200, 206):
-            raise _read_error(response)
-        return response
+        return SourceResponse(raw_response, self._limit)
 
 
-def _read_error(response: SourceResponse) -> SourceError:
-    body = response.read_all(ERROR_BYTES_MAX).decode(errors="replace")
+def _explain_error(error: ErrorResponse, status: int) -> SourceError | Failure:
+    message = error.describe("The source", status)
+    if error.code in KEY_CODES:
+        subject = "session token has expired, or" if error.code in TOKEN_CODES else "key"
+        return Failure(
+            f"{message} The source's {subject} is not valid. Put a valid key into "
+            "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, if it is temporary, AWS_SESSION_TOKEN. "
+            "Then run the command again.",
+            EXIT_DENIED,
+            ends_all=True,
+        )
+    if error.is_redirect:
+        message += f" {error.explain_redirect()}"
+    elif error.code == "InvalidObjectState":
+        message += " It is archived. Restore it in the source, and run the command again."
+    return SourceError(message, 429 if error.is_over_cap else status, error.code)
 
-    def find_text(name: str) -> str:
-        match = re.search(f'<{name}>([^<]*)<|"{name}": ?"([^"]*)"', body)
-        return (match[1] or match[2] or "")[:300] if match else ""
 
-    code = find_text("Code") or response.headers.get("x-minio-error-code", "")
-    message = f"The source returned {response.status} {code}".strip()
-    detail = find_text("Message").rstrip(".")
-    error = SourceError(f"{message}: {detail}." if detail else f"{message}.", response.status, code)
-    error.region = find_text("Region") or response.headers.get("x-amz-bucket-region", "")
-    error.date = response.headers.get("date", "")
-    return error
+def _decode(value: bytes) -> str:
+    try:
+        return value.decode()
+    except UnicodeError:
+        return value.decode("latin-1")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from io import BytesIO
 from itertools import islice
 from xml.etree.ElementTree import Element
@@ -24,6 +24,7 @@ from dynamo.text.xml_tree import parse_xml_tree
 ADMIN_PATH = "/minio/admin/v3/"
 
 UPLOADS_NAMED_MAX = 3
+BUCKET_PAGES_MAX = 1000
 
 _MINIO_OWNER = "02d6176db174dc93cb1b899f7c6078f08654445fe8cf1b6ce98d8855f66bdbf4"
 """The owner of everything in MinIO. A proxy may replace the header `Server`, but not this."""
@@ -36,6 +37,9 @@ _ACCESS_DOCUMENTS = ("publicAccessBlock", "ownershipControls")
 """The restrictions of public access, which MinIO does not have."""
 
 _KEY_ADVICE = "Check the URL, and the key in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY."
+_LISTING_ADVICE = (
+    "If the key may not list all buckets (s3:ListAllMyBuckets), name the buckets after the URL."
+)
 
 
 @attrs.frozen(repr=False)
@@ -45,20 +49,22 @@ class SourceStore:
     export: Mapping[str, Json] | None
     """MinIO's users and policies, or None if the key may not read them."""
 
+    named_buckets: Sequence[str] = ()
+    """The buckets that the user has named. The key need not be able to list them."""
+
     @classmethod
-    def identify(cls, client: SourceClient) -> SourceStore:
+    def identify(cls, client: SourceClient, named_buckets: Sequence[str] = ()) -> SourceStore:
         """Find out what the source is, and what its key may do. Raises `Failure`."""
         url = client.url.origin
         try:
-            root = client.get_xml("/")
-            if root.tag != "ListAllMyBucketsResult":
-                raise SourceError(f"{url} is not the S3 port of a store.", 200)
-            if root.findtext("Owner/ID") != _MINIO_OWNER:
-                return cls(client, SourceIdentity(url), None)
+            if _read_owner(client, named_buckets) != _MINIO_OWNER:
+                return cls(client, SourceIdentity(url), None, named_buckets)
             deployment_id = str(_read_admin_json(client, "info").get("deploymentID", ""))
             export = _read_export(client)
         except SourceError as error:
-            raise error.to_failure(_KEY_ADVICE) from None
+            raise error.to_failure(
+                _LISTING_ADVICE if error.code == "AccessDenied" else _KEY_ADVICE
+            ) from None
         key = client.key
         # The export has every permanent key but root's.
         is_root = (
@@ -66,9 +72,8 @@ class SourceStore:
             and not key.session_token
             and key.id not in {*export["users"], *export["svcaccts"]}
         )
-        return cls(
-            client, SourceIdentity(url, True, deployment_id, "" if is_root else key.id), export
-        )
+        identity = SourceIdentity(url, True, deployment_id, "" if is_root else key.id)
+        return cls(client, identity, export, named_buckets)
 
     @property
     def is_root(self) -> bool:
@@ -85,15 +90,22 @@ class SourceStore:
         return export
 
     def list_buckets(self) -> dict[str, int]:
-        """Return each bucket's creation date. Raises `Failure`, so it also tests the connection."""
+        """Return each bucket's creation date, or 0 if the source does not reveal it.
+
+        Raises `Failure`, so it also tests the connection.
+        """
         try:
-            root = self.client.get_xml("/")
-            return {
-                bucket.findtext("Name", ""): read_date_ms(bucket.findtext("CreationDate", ""))
-                for bucket in root.iterfind("Buckets/Bucket")
-            }
+            try:
+                dates = dict(_list_own_buckets(self.client))
+            except SourceError as error:
+                if error.code != "AccessDenied" or not self.named_buckets:
+                    raise
+                dates = {}
+            # AWS also omits the buckets of other accounts.
+            other_names = (name for name in self.named_buckets if name not in dates)
+            return dates | {name: 0 for name in other_names if _may_exist(self.client, name)}
         except SourceError as error:
-            raise error.to_failure("Run the command again when it is available.") from None
+            raise error.to_failure(_KEY_ADVICE) from None
         except ValueError as error:
             raise Failure(f"The source's list of buckets {error}.", ends_all=True) from None
 
@@ -106,7 +118,7 @@ class SourceStore:
             return msgspec.json.decode(greeting, type=Greeting).site
         except SourceError as error:
             if error.is_temporary:
-                raise error.to_failure("Run the command again when it is available.") from None
+                raise error.to_failure() from None
             return ""
         except (msgspec.MsgspecError, ValueError):
             return ""
@@ -119,17 +131,17 @@ class SourceStore:
             try:
                 document = self.client.get(f"/{bucket}", {name: ""})
             except SourceError as error:
-                if error.is_temporary or error.store_code == "NoSuchBucket":
+                if error.is_temporary or error.code == "NoSuchBucket":
                     raise
                 # MinIO's own errors have a code, so one without it comes from a proxy.
-                is_from_proxy = (
-                    self.identity.is_minio and error.status != 204 and not error.store_code
-                )
+                is_from_proxy = self.identity.is_minio and error.status != 204 and not error.code
                 if error.status not in (204, 404, 405, 501) or is_from_proxy:
                     unread_names.append(name)
             else:
                 if not _is_blank(document):
                     documents[name] = document
+        if unread_names:  # No migration begins for a bucket that cannot even be listed.
+            _list_first_file(self.client, bucket)
         quota_bytes = 0
         if self.identity.is_minio:
             quota = _read_admin_json(self.client, "get-bucket-quota", {"bucket": bucket})
@@ -139,9 +151,13 @@ class SourceStore:
         return SourceSettings(documents, quota_bytes, tuple(unread_names))
 
     def list_upload_keys(self, bucket: str) -> list[str]:
-        """Return the keys of some unfinished uploads, if the source reveals them."""
-        root = self._read_optional(f"/{bucket}", {"uploads": ""})
-        uploads = () if root is None else root.iterfind("Upload")
+        """Return the keys of some unfinished uploads. Raises `SourceError`."""
+        try:
+            uploads = self.client.get_xml(f"/{bucket}", {"uploads": ""}).iterfind("Upload")
+        except SourceError as error:
+            if error.status not in (405, 501):
+                raise
+            return []
         names = (
             (upload.findtext("Key", ""), upload.findtext("UploadId", "")) for upload in uploads
         )
@@ -149,18 +165,72 @@ class SourceStore:
         keys = (
             key
             for key, upload_id in names
-            if self._read_optional(f"/{bucket}/{key}", {"uploadId": upload_id, "max-parts": "1"})
-            is not None
+            if not self.identity.is_minio or self._has_upload(bucket, key, upload_id)
         )
         return list(islice(keys, UPLOADS_NAMED_MAX))
 
-    def _read_optional(self, path: str, query: Mapping[str, str]) -> Element | None:
+    def _has_upload(self, bucket: str, key: str, upload_id: str) -> bool:
         try:
-            return self.client.get_xml(path, query)
+            self.client.get_xml(f"/{bucket}/{key}", {"uploadId": upload_id, "max-parts": "1"})
         except SourceError as error:
             if error.is_temporary:
                 raise
-            return None
+            return error.is_denial
+        return True
+
+
+def _read_owner(client: SourceClient, named_buckets: Sequence[str]) -> str | None:
+    """Return the id of the key's account, or else of the owner of a file that it may list."""
+    try:
+        return _read_bucket_page(client, {}).findtext("Owner/ID")
+    except SourceError as error:
+        if error.code != "AccessDenied" or not named_buckets:
+            raise
+    for name in named_buckets:
+        try:
+            if owner := _list_first_file(client, name).findtext("Contents/Owner/ID"):
+                return owner
+        except SourceError as error:
+            if error.is_temporary:
+                raise
+    return None
+
+
+def _list_own_buckets(client: SourceClient) -> Iterator[tuple[str, int]]:
+    query = dict[str, str]()
+    for _ in range(BUCKET_PAGES_MAX):
+        root = _read_bucket_page(client, query)
+        for bucket in root.iterfind("Buckets/Bucket"):
+            date = bucket.findtext("CreationDate")
+            yield bucket.findtext("Name", ""), read_date_ms(date) if date else 0
+        # `ContinuationToken` is the next token at AWS, and repeats the last one at R2.
+        token = root.findtext("NextContinuationToken") or root.findtext("ContinuationToken")
+        if not token or token in query.values():
+            return
+        query = {"continuation-token": token}
+    raise ValueError("does not end")
+
+
+def _read_bucket_page(client: SourceClient, query: Mapping[str, str]) -> Element:
+    root = client.get_xml("/", query)
+    if root.tag != "ListAllMyBucketsResult":
+        raise SourceError(f"{client.url.origin} is not the S3 port of a store.", 200)
+    return root
+
+
+def _list_first_file(client: SourceClient, bucket: str) -> Element:
+    return client.get_xml(f"/{bucket}", {"list-type": "2", "max-keys": "1", "fetch-owner": "true"})
+
+
+def _may_exist(client: SourceClient, bucket: str) -> bool:
+    """Return False if the source denies a bucket. Any other error recurs, and is explained then."""
+    try:
+        _list_first_file(client, bucket)
+    except SourceError as error:
+        if error.is_temporary:
+            raise
+        return error.status not in (400, 403, 404)
+    return True
 
 
 def _is_blank(document: bytes) -> bool:
@@ -169,7 +239,9 @@ def _is_blank(document: bytes) -> bool:
         root = parse_xml_tree(document)
     except ValueError:
         return not document.strip()
-    return root.tag == "ListBucketResult" or not "".join(root.itertext()).strip()
+    # This element switches a destination on, although it is empty.
+    has_content = root.find("EventBridgeConfiguration") is not None
+    return root.tag == "ListBucketResult" or not (has_content or "".join(root.itertext()).strip())
 
 
 def _read_admin(client: SourceClient, name: str, query: Mapping[str, str] | None = None) -> bytes:
@@ -179,7 +251,7 @@ def _read_admin(client: SourceClient, name: str, query: Mapping[str, str] | None
     except SourceError as error:
         if error.is_temporary:
             raise
-        return b'{"size": 0}' if error.store_code == "XMinioAdminNoSuchQuotaConfiguration" else b""
+        return b'{"size": 0}' if error.code == "XMinioAdminNoSuchQuotaConfiguration" else b""
 
 
 def _read_admin_json(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
@@ -11,6 +10,7 @@ import attrs
 from msgspec.structs import replace
 
 from dynamo.client.failure import Failure
+from dynamo.features.migration.engine.attributes import AttributeReader
 from dynamo.features.migration.engine.files import SourceFiles, VersionChanged
 from dynamo.features.migration.engine.report import Progress, Report
 from dynamo.features.migration.engine.source import SourceError
@@ -20,7 +20,7 @@ from dynamo.features.migration.rules.entries import (
     ENCRYPTION_HEADER,
     Headers,
     SourceEntry,
-    encode_attributes,
+    decode_attributes,
     read_meta,
 )
 from dynamo.features.migration.rules.plan import Copy, Review
@@ -33,7 +33,7 @@ from dynamo.features.migration.rules.protocol import (
 )
 from dynamo.features.migration.rules.verification import ContentMismatch, ContentVerifier, Verdict
 from dynamo.features.record_transfer.rules.protocol import RecordOutcome, choose_segment_bytes
-from dynamo.kernel.model.formats.metadata import TAGS_ATTRIBUTE, visible_meta
+from dynamo.kernel.model.formats.metadata import visible_meta
 from dynamo.kernel.model.formats.migration import ORIGIN_META
 from dynamo.kernel.model.formats.parts import Part
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL
@@ -69,6 +69,11 @@ class VersionTransfer:
     run: OfRun
     report: Report
     progress: Progress
+    _attributes: AttributeReader = attrs.field(init=False)
+
+    @_attributes.default
+    def _make_attribute_reader(self) -> AttributeReader:
+        return AttributeReader(self.files, self.report)
 
     def perform(self, steps: Sequence[Copy | Review]) -> None:
         """Perform reviews and copies of small files together, or one step for a larger file."""
@@ -106,11 +111,8 @@ class VersionTransfer:
         headers = self.files.describe(copy.entry)
         if (headers.get("content-type", ""), visible_meta(read_meta(headers))) != review.headers:
             return copy
-        attributes = self.files.read_attributes(
-            copy.entry, headers, had_tags=bool(review.notes.get(TAGS_ATTRIBUTE))
-        )
-        texts = encode_attributes(attributes)
-        if all(review.notes.get(name, "") == text for name, text in texts.items()):
+        copied = decode_attributes(review.notes)
+        if (attributes := self._attributes.read(copy.entry, headers, copied)) == copied:
             return None
         return ChangedVersion(copy.entry.key, copy.version_id, attributes)
 
@@ -194,7 +196,7 @@ class VersionTransfer:
         entry = copy.entry
         attributes = protocol.Attributes()
         if not entry.is_marker:
-            attributes = self.files.read_attributes(entry, headers)
+            attributes = self._attributes.read(entry, headers, attributes)
         version = NewVersion(
             entry.key,
             copy.version_id,
@@ -276,28 +278,44 @@ class VersionTransfer:
 
     def _explain_failure(self, entry: SourceEntry, error: SourceError | ContentMismatch) -> None:
         """Name a version that stays behind, unless a writer has just changed it."""
-        if isinstance(error, SourceError) and error.is_temporary:
-            self.files.store.list_buckets()  # This ends the run if the whole source is down.
-        if isinstance(error, SourceError) and error.status in (401, 403):
+        if isinstance(error, SourceError) and error.is_denial:
             self.report.count(denied=1)
+            self._add_loss(entry, str(error))
+            return
+        try:
+            if self._has_changed(entry, error):
+                self.report.count(changed_meanwhile=1)
+                return
+        except SourceError as second_error:
+            error = second_error if second_error.is_temporary else error
+        if isinstance(error, SourceError) and error.is_temporary:
+            self._postpone(entry, error)
         else:
-            with suppress(SourceError):
-                listed = self.files.find_listed(entry.key, entry.version_id)
-                if listed is not None:
-                    has_changed = (listed.date_ms, listed.etag) != (entry.date_ms, entry.etag)
-                else:  # MinIO may have it without listing it.
-                    has_changed = isinstance(error, VersionChanged) or not self.files.exists(
-                        entry.key, entry.version_id
-                    )
-                if has_changed:
-                    self.report.count(changed_meanwhile=1)
-                    return
-        self._add_loss(entry, str(error))
+            self._add_loss(entry, str(error))
+
+    def _has_changed(self, entry: SourceEntry, error: SourceError | ContentMismatch) -> bool:
+        if (listed := self.files.find_listed(entry.key, entry.version_id)) is not None:
+            return (listed.date_ms, listed.etag) != (entry.date_ms, entry.etag)
+        # MinIO may have it without listing it.
+        return isinstance(error, VersionChanged) or not self.files.exists(
+            entry.key, entry.version_id
+        )
+
+    def _postpone(self, entry: SourceEntry, error: SourceError) -> None:
+        """Leave the bucket unfinished, since a finish is final. Its other files are copied."""
+        self.files.store.list_buckets()  # This ends the run if the whole source is down.
+        self.report.postpone(f"{_name_version(entry)} could not be read. {error}", entry.key)
 
     def _add_loss(self, entry: SourceEntry, reason: str) -> None:
         self.report.add_loss(describe_loss(entry, reason), entry.key)
 
 
 def describe_loss(entry: SourceEntry, reason: str) -> str:
-    subject = "It" if entry.version_id == NULL else f"The version {entry.version_id}"
-    return f"{subject} was not copied. {reason} Any earlier content that was copied stays here."
+    return (
+        f"{_name_version(entry)} was not copied. {reason} Any earlier content that was copied "
+        "stays here."
+    )
+
+
+def _name_version(entry: SourceEntry) -> str:
+    return "It" if entry.version_id == NULL else f"The version {entry.version_id}"

@@ -12,7 +12,9 @@ import msgspec
 
 from dynamo.features.migration.rules.protocol import Attributes
 from dynamo.features.s3.header_meta import REDIRECT_META, STORAGE_CLASS_META
+from dynamo.features.s3_client.header_encoding import decode_metadata
 from dynamo.features.s3_client.listing import parse_listing
+from dynamo.features.s3_client.responses import unquote_etag
 from dynamo.features.tags.rules import TAGS, decode_tags
 from dynamo.kernel.model.documents import Documents, text_of
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
@@ -24,7 +26,8 @@ Headers = Mapping[str, str]
 
 ENCRYPTION_HEADER = "x-amz-server-side-encryption"
 _CUSTOMER_KEY_HEADER = ENCRYPTION_HEADER + "-customer-algorithm"
-_LOCK_PREFIX = "x-amz-object-lock-"
+LOCK_PREFIX = "x-amz-object-lock-"
+_LOCK_NAMES = ("mode", "retain-until-date", "legal-hold")
 _META_PREFIX = "x-amz-meta-"
 _STORED_HEADERS = (
     *("cache-control", "expires"),
@@ -89,21 +92,51 @@ def read_date_ms(text: str) -> int:
 
 def normalize_etag(text: str) -> str:
     """Return an ETag without quotes. One that cannot be stored becomes a placeholder."""
-    etag = text.removeprefix("W/").strip('"')
+    etag = unquote_etag(text)
     return etag if _ETAG.fullmatch(etag) else "0-1"
 
 
 def read_attributes(headers: Headers, tags: Iterable[tuple[str, str]]) -> Attributes:
     """Raises `ValueError` for a lock that cannot be read."""
-    mode = headers.get(_LOCK_PREFIX + "mode", "").upper()
-    until = headers.get(_LOCK_PREFIX + "retain-until-date", "")
+    mode = headers.get(LOCK_PREFIX + "mode", "").upper()
+    until = headers.get(LOCK_PREFIX + "retain-until-date", "")
     if mode not in ("", "GOVERNANCE", "COMPLIANCE"):
         raise ValueError(f"has the unknown retention mode {mode[:40]!r}")
     retention = f"{mode} {read_date_ms(until)}" if mode and until else ""
-    hold = headers.get(_LOCK_PREFIX + "legal-hold", "").upper()
+    hold = headers.get(LOCK_PREFIX + "legal-hold", "").upper()
     return Attributes(
         urlencode(sorted(tags)), retention, "ON" if hold == "ON" else "OFF" if hold else ""
     )
+
+
+def list_omissions(headers: Headers) -> list[str]:
+    """Describe what a version has in the source, according to its headers, but cannot have here."""
+    locks = {
+        name.removeprefix(LOCK_PREFIX): value
+        for name, value in headers.items()
+        if name.startswith(LOCK_PREFIX) and value
+    }
+    omissions = []
+    if locks.get("event-hold", "OFF").upper() != "OFF":
+        omissions.append(
+            "Its event hold stays behind, because this store has none. Set a legal hold on it, in "
+            "the source or here after the finish."
+        )
+    elif "mode" in locks and "retain-until-date" not in locks:
+        omissions.append("Its retention stays behind, because the source shows no date for it.")
+    if names := [n for n in sorted(locks) if not n.startswith((*_LOCK_NAMES, "event-hold"))]:
+        omissions.append(f"Its lock {names[0][:40]!r} stays behind, because this store lacks it.")
+    if headers.get("x-amz-missing-meta", "0") != "0":
+        omissions.append("Some of its metadata stays behind, because the source does not send it.")
+    return omissions
+
+
+def decode_headers(headers: Headers) -> dict[str, str]:
+    """Return a file's headers with the metadata that a store such as AWS has encoded."""
+    return {
+        name: decode_metadata(value) if name.startswith(_META_PREFIX) else value
+        for name, value in headers.items()
+    }
 
 
 def read_meta(headers: Headers) -> dict[str, str]:
@@ -128,6 +161,16 @@ def encode_attributes(attributes: Attributes) -> dict[str, str]:
         RETENTION: attributes.retention,
         LEGAL_HOLD: attributes.legal_hold,
     }
+
+
+def decode_attributes(notes: Mapping[str, str]) -> Attributes:
+    """Reverse `encode_attributes`."""
+    hold = notes.get(LEGAL_HOLD, "")
+    return Attributes(
+        notes.get(TAGS, ""),
+        notes.get(RETENTION, ""),
+        "ON" if hold == "ON" else "OFF" if hold else "",
+    )
 
 
 def has_attributes(notes: Documents, attributes: Attributes) -> bool:

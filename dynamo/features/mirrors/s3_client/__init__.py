@@ -1,1 +1,1 @@
-"""The S3 client for mirror targets, with detection of provider quirks."""
+"""Writes to a mirror's S3 target through `dynamo.features.s3_client`, and detects its quirks."""

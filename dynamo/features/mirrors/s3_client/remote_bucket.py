@@ -7,14 +7,12 @@ import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Mapping
 from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 from typing import NamedTuple
-from urllib.parse import quote, urlencode
 from xml.etree.ElementTree import Element
 
 import attrs
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
-from dynamo.features.access.rules.signature_v4 import SignedRequestParts
 from dynamo.features.deliveries.http_client.client import TargetClient
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
@@ -23,7 +21,6 @@ from dynamo.features.mirrors.rules.configuration import Remote
 from dynamo.features.mirrors.s3_client.errors import (
     FailedRequestInfo,
     StoreRefused,
-    is_error_document,
 )
 from dynamo.features.s3.multipart.stored_parts import PARTS_MAX
 from dynamo.features.s3_client.listing import (
@@ -32,10 +29,11 @@ from dynamo.features.s3_client.listing import (
     make_start_query,
     parse_listing,
 )
+from dynamo.features.s3_client.requests import S3Request
+from dynamo.features.s3_client.responses import is_error_document, unquote_etag
 from dynamo.features.s3_client.signing import S3RequestSigner, guess_region
 from dynamo.kernel.coordinator.bodies.uploads import BODY_BYTES_MAX, CHUNK_BYTES, LARGE_CHUNK_BYTES
 from dynamo.runtime.memory_budget import MemoryBudget
-from dynamo.text.keys import StoreKey
 from dynamo.text.xml_tree import parse_xml_tree
 
 BUFFERED_BYTES_MAX = 8 * 1024 * 1024
@@ -149,71 +147,67 @@ class RemoteBucketClient:
         errors.
         """
         store_key = self.remotes.decrypt_key(self.remote)
-        request = FailedRequestInfo(method, key, query, store_key.id, bool(store_key.session_token))
-        # A second PUT or DELETE of a file could add a second version.
-        delays_s = [*RETRY_DELAYS_S] if method in ("GET", "HEAD") or "uploadId" in query else []
-        is_corrected = False
-        while True:
-            response = await self._send_request(
-                request, headers, body, store_key, joins_parts=joins_parts
-            )
-            if response.status < 300 and not (method != "GET" and is_error_document(response.body)):
-                break
-            error = StoreRefused(response, request)
-            if not is_corrected and self.signer.adapt_to_error(error):
-                is_corrected = True
-            elif error.status == 500 and delays_s:
-                await deferLater(self.clock, delays_s.pop(0))  # type: ignore[arg-type]
-            elif response.status in accept and not (
-                error.is_down and response.status in (400, 403)
-            ):
-                break
-            else:
-                raise error
-        if (
-            key
-            and method in ("GET", "HEAD")
-            and query.keys() <= {"versionId"}
-            and _is_decompressed(response)
-        ):
-            compressed = await self._send_request(
-                request, headers, body, store_key, accepts_compression=True
-            )
-            response = (
-                response if compressed.status >= 300 or _is_decompressed(compressed) else compressed
-            )
+        info = FailedRequestInfo(method, key, query, store_key.id, bool(store_key.session_token))
+        # Buckets with default retention require Content-MD5 even for empty objects.
+        if body.size or (method == "PUT" and key):
+            headers = {**headers, b"content-md5": base64.b64encode(body.md5)}
+        path = f"/{self.name}/{key}" if key else f"/{self.name}"
+        request = S3Request(self.signer, store_key, method, path, query, headers, body.sha256)
+        response = await self._send_repeatedly(request, info, body, accept, joins_parts=joins_parts)
+        if request.is_decompressed(response.status, response.headers):
+            stored = await self._send_request(request, body, accepts_compression=True)
+            if stored.status < 300 and not request.is_decompressed(stored.status, stored.headers):
+                response = stored
         if response.is_truncated:
             raise DeliveryFailed("The target's response is too large or truncated.")
         return response
 
+    async def _send_repeatedly(
+        self,
+        request: S3Request,
+        info: FailedRequestInfo,
+        body: ChecksummedPayload,
+        accept: Container[int],
+        *,
+        joins_parts: bool,
+    ) -> TargetResponse:
+        # A second PUT or DELETE of a file could add a second version.
+        is_idempotent = request.method in ("GET", "HEAD") or "uploadId" in request.query
+        delays_s = [*RETRY_DELAYS_S] if is_idempotent else []
+        while True:
+            response = await self._send_request(request, body, joins_parts=joins_parts)
+            has_error = request.method != "GET" and is_error_document(response.body)
+            if response.status < 300 and not has_error:
+                return response
+            refusal = StoreRefused(response, info)
+            if request.correct(refusal.error):
+                continue
+            if refusal.status == 500 and delays_s:
+                await deferLater(self.clock, delays_s.pop(0))  # type: ignore[arg-type]
+            elif response.status in accept and not (
+                refusal.is_down and response.status in (400, 403)
+            ):
+                return response
+            else:
+                raise refusal
+
     async def _send_request(
         self,
-        request: FailedRequestInfo,
-        headers: Headers,
+        request: S3Request,
         body: ChecksummedPayload,
-        store_key: StoreKey,
         *,
         accepts_compression: bool = False,
         joins_parts: bool = False,
     ) -> TargetResponse:
         method = request.method.encode()
-        path = quote(f"/{self.name}/{request.key}" if request.key else f"/{self.name}").encode()
-        query = urlencode(request.query, quote_via=quote).encode()
-        fields = {**headers, b"x-amz-content-sha256": body.sha256.hex().encode()}
-        # Buckets with default retention require Content-MD5 even for empty objects.
-        if body.size or (method == b"PUT" and request.key):
-            fields[b"content-md5"] = base64.b64encode(body.md5)
-        if store_key.id:
-            fields = self.signer.sign(SignedRequestParts(method, path, query, fields), store_key)
-        if accepts_compression:  # Unsigned, because Cloudflare rewrites this header.
-            fields[b"accept-encoding"] = b"gzip, br, zstd"
+        target, fields = request.encode(accepts_compression=accepts_compression)
         pieces = self._throttle_body(body)
         is_unthrottled = not (self.remote.bytes_per_s and body.size)
         is_completion = joins_parts or (method == b"POST" and "uploadId" in request.query)
         try:
             return await self.client.request(
                 method,
-                path + b"?" + query if query else path,
+                target,
                 fields,
                 body.data if is_unthrottled and isinstance(body.data, bytes) else pieces,
                 length=body.size,
@@ -292,7 +286,7 @@ class RemoteBucketClient:
 
 
 def read_etag(response: TargetResponse) -> str:
-    return response.headers.get(b"etag", b"").decode("latin-1").removeprefix("W/").strip('"')
+    return unquote_etag(response.headers.get(b"etag", b"").decode("latin-1"))
 
 
 def read_xml(response: TargetResponse) -> Element:
@@ -304,15 +298,6 @@ def read_xml(response: TargetResponse) -> Element:
     if root.tag == "Error":
         raise StoreRefused(response)
     return root
-
-
-def _is_decompressed(response: TargetResponse) -> bool:
-    """Return True if the provider may have decompressed the object, as R2 does.
-
-    Always sending Accept-Encoding is no solution, since other objects would then be compressed.
-    """
-    is_weak = response.headers.get(b"etag", b"").startswith(b"W/")
-    return response.status < 300 and (is_weak or b"content-length" not in response.headers)
 
 
 async def _yield_once(data: bytes) -> AsyncGenerator[bytes, None]:
