@@ -104,7 +104,7 @@ class AuditingSender(ChangeSender, Protocol):
     def request_fast_round(self) -> None:
         """Start a fast audit round, unless one is already running."""
 
-    def track_lag(self, status: DeliveryStatus) -> None:
+    async def track_lag(self, status: DeliveryStatus) -> None:
         """Note the status of a worker that has read the feed to its end."""
 
     def amend_status(self, status: DeliveryStatus) -> DeliveryStatus:

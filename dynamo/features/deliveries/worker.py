@@ -483,7 +483,7 @@ class DeliveryWorker:
             if self._order.needs_audit or (self._progress.has_more_refused and has_capacity):
                 sender.request_fast_round()
             if has_caught_up:
-                sender.track_lag(self.make_status())
+                await sender.track_lag(self.make_status())
             is_due = self._clock.seconds() >= sender.audit_at
             pause_s = AUDIT_DUE_POLL_S if is_due else AUDIT_POLL_S
             if is_due and has_caught_up and backlog.unrefused_count < self._context.page_size // 2:

@@ -13,7 +13,7 @@ Mirrors are a `TargetKind` of `dynamo.features.deliveries`.
     fetch              imports files that the source has lost
     stored_state       persists the replication watermark and audit findings
     tombstones         retains the tombstones of replicated deletes
-    rules/             configuration, conflict resolution, last-copy protection
+    rules/             configuration, conflict resolution, last-copy protection, the audit's states
     api, remotes_api   REST routes; `s3_operations` has `?replication`
     commands/          `dynamo mirror` and `dynamo remote`
 """

@@ -356,8 +356,8 @@ def test_only_a_recent_gap_from_before_the_upgrade_counts(monkeypatch, age_hours
         pass_days(here, 9)
     gap_ms = here.cluster.wall_ms() - age_hours * 3_600_000
 
-    def track_with_stored_gap(sender, status):
-        track_lag(sender, msgspec.structs.replace(status, gap_ms=gap_ms))
+    async def track_with_stored_gap(sender, status):
+        await track_lag(sender, msgspec.structs.replace(status, gap_ms=gap_ms))
 
     monkeypatch.setattr(MirrorSender, "track_lag", track_with_stored_gap)
     here.restart()
