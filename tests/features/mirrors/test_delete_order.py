@@ -423,8 +423,8 @@ def test_a_two_way_mirror_with_nothing_to_send_has_no_gap_after_a_long_pause():
 
 @pytest.fixture
 def small_pages(monkeypatch):
-    for module in ("s3_client.listing", "paired_listing"):
-        monkeypatch.setattr(f"dynamo.features.mirrors.{module}.PAGE_SIZE", 2)
+    for module in ("s3_client.listing", "mirrors.paired_listing"):
+        monkeypatch.setattr(f"dynamo.features.{module}.PAGE_SIZE", 2)
 
 
 @pytest.mark.long

@@ -105,8 +105,8 @@ def test_a_mirror_honours_its_prefix_and_can_keep_deleted_files(differing):
 
 @pytest.mark.long
 def test_verification_detects_and_repairs_changes_on_the_target(differing, monkeypatch):
-    for module in ("s3_client.listing", "paired_listing"):
-        monkeypatch.setattr(f"dynamo.features.mirrors.{module}.PAGE_SIZE", 2)
+    for module in ("s3_client.listing", "mirrors.paired_listing"):
+        monkeypatch.setattr(f"dynamo.features.{module}.PAGE_SIZE", 2)
     here, there = make_sites(1, 1)
     for key in "abcdef":
         here.put(key, key.encode())
