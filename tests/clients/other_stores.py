@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import base64
+import hashlib
 import json
 import os
 import shutil
 import subprocess
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from io import BytesIO
 from pathlib import Path
 from queue import SimpleQueue
 from threading import Thread
@@ -42,7 +44,17 @@ class RealStore(NamedTuple):
 
         config = Config(request_checksum_calculation="when_required", retries={"max_attempts": 1})
         login = {"aws_access_key_id": self.key_id, "aws_secret_access_key": self.secret}
-        return boto3.client(service, self.region, endpoint_url=self.url, config=config, **login)
+        client = boto3.client(service, self.region, endpoint_url=self.url, config=config, **login)
+        client.meta.events.register("before-sign.s3", _add_content_md5)
+        return client
+
+
+def _add_content_md5(request: Any, **_: Any) -> None:
+    """Send the header that older releases of MinIO require in place of boto3's checksum."""
+    if "x-amz-sdk-checksum-algorithm" in request.headers and "Content-MD5" not in request.headers:
+        body = request.data.getvalue() if isinstance(request.data, BytesIO) else request.data
+        if isinstance(body, bytes):
+            request.headers["Content-MD5"] = base64.b64encode(hashlib.md5(body).digest()).decode()
 
 
 @contextmanager

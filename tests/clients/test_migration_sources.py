@@ -8,7 +8,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -17,7 +17,14 @@ import attrs
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.clients.other_stores import RealStore, run_garage, run_minio, run_seaweedfs
+from tests.clients.other_stores import (
+    MINIO_RELEASES,
+    NEWEST_MINIO,
+    RealStore,
+    run_garage,
+    run_minio,
+    run_seaweedfs,
+)
 from tests.clients.s3_server import ADMIN_TOKEN, COMMAND_S, find_installed, run, wait_for
 from tests.features.access.policies import allow, document
 from tests.support.prerequisites import require
@@ -67,6 +74,9 @@ class Target:
 
     def migrate(self, source: RealStore, *options: str, status: int = 0) -> dict[str, Any]:
         """Return the report of each bucket."""
+        return {b["name"]: b for b in self.report(source, *options, status=status)["buckets"]}
+
+    def report(self, source: RealStore, *options: str, status: int = 0) -> Any:
         output = self.command(
             *("migrate", source.url, "--yes", "--json", *options),
             status=status,
@@ -74,7 +84,7 @@ class Target:
             AWS_SECRET_ACCESS_KEY=source.secret,
             AWS_REGION=source.region,
         )
-        return {bucket["name"]: bucket for bucket in json.loads(output)["buckets"]}
+        return json.loads(output)
 
 
 @pytest.fixture
@@ -175,22 +185,31 @@ def fill_minio(s3: Any) -> None:
         s3.put_object(Bucket="locked", Key=mode, Body=b"deed", ChecksumAlgorithm="CRC32", **lock)
 
 
-def test_everything_comes_from_minio(target: Target, tmp_path: Path, monkeypatch) -> None:
+def run_mc(minio: RealStore, folder: Path, *lines: str) -> None:
     require("mc")
-    with run_minio(tmp_path) as minio:
+    alias = {"MC_HOST_old": minio.url.replace("//", f"//{minio.key_id}:{minio.secret}@")}
+    for line in lines:
+        run("mc", *line.split(), cwd=folder, env={**os.environ, **alias})
+
+
+def add_user(minio: RealStore, folder: Path) -> None:
+    (folder / "reader.json").write_text(json.dumps(document(allow("GetObject", "plain/*"))))
+    run_mc(
+        minio,
+        folder,
+        "admin policy create old reader reader.json",
+        "admin user add old bob his-password",
+        "admin policy attach old reader --user bob",
+    )
+
+
+@pytest.mark.parametrize("release", MINIO_RELEASES)
+def test_everything_comes_from_minio(target: Target, tmp_path: Path, release: str) -> None:
+    with run_minio(tmp_path, release) as minio:
         old, new = minio.client(), target.store.client()
         fill_minio(old)
-        login = f"//{minio.key_id}:{minio.secret}@"
-        monkeypatch.setenv("MC_HOST_old", minio.url.replace("//", login))
-        (tmp_path / "reader.json").write_text(json.dumps(document(allow("GetObject", "plain/*"))))
-        for words in (
-            "quota set old/plain --size 1GiB",
-            "admin policy create old reader reader.json",
-            "admin user add old bob his-password",
-            "admin policy attach old reader --user bob",
-            "admin user svcacct add old bob --access-key 7QK2 --secret-key its-secret --name phone",
-        ):
-            run("mc", *words.split(), cwd=tmp_path)
+        run_mc(minio, tmp_path, "quota set old/plain --size 1GiB")
+        add_user(minio, tmp_path)
 
         target.migrate(minio)
         assert list_expiring_prefixes(new, "plain") == []
@@ -223,14 +242,47 @@ def test_everything_comes_from_minio(target: Target, tmp_path: Path, monkeypatch
         new.delete_object(Bucket="locked", Key="COMPLIANCE", VersionId=deed)
     assert list_expiring_prefixes(new, "plain") == ["t/"]
     assert "max: 1GiB" in target.command("apply", "--export")
-    new.put_object(Bucket="plain", Key="after", Body=b"after")
+    new.put_object(Bucket="plain", Key="after", Body=b"after", ACL="public-read")
+    assert run("curl", "-s", f"{target.store.url}/plain/after").count("<Code>AccessDenied") == 1
+    user = target.store._replace(key_id="bob", secret="his-password").client()
+    assert read_file(user, "plain", "after")["Body"] == b"after"
+
+
+@pytest.mark.parametrize("release", MINIO_RELEASES)
+def test_a_key_comes_as_it_is_or_is_named(target: Target, tmp_path: Path, release: str) -> None:
+    expiry = f"{datetime.now(UTC) + timedelta(days=1):%FT%TZ}"
+    is_old = release != NEWEST_MINIO
+    with run_minio(tmp_path, release) as minio:
+        add_user(minio, tmp_path)
+        run_mc(
+            minio,
+            tmp_path,
+            "mb old/plain",
+            "cp reader.json old/plain/a",
+            "admin user svcacct add old bob --access-key 7QK2 --secret-key its-secret --name phone "
+            f"--expiry {expiry}",
+            "admin group add old team bob",
+            "admin group disable old team",
+        )
+        losses = target.report(minio, "--finish", status=1)["losses"]
+        assert [loss.partition(":")[0] for loss in losses] == ["bob", "7QK2"]
+        run_mc(minio, tmp_path, losses[0].split("`")[1].removeprefix("mc").replace("ALIAS", "old"))
+        losses = target.report(minio, "--finish", *["--accept-loss"] * is_old)["losses"]
+        assert ["never expire here: 7QK2." in loss for loss in losses] == [True] * is_old
+    if is_old:
+        (tmp_path / "keys.yaml").write_text(json.dumps({"keys": {"7QK2": {"expires": expiry}}}))
+        target.command("apply", str(tmp_path / "keys.yaml"))
+    keys = {key["id"]: key for key in json.loads(target.command("key", "ls", "--json"))["keys"]}
+    assert datetime.fromisoformat(keys["7QK2"]["expires"]) == datetime.fromisoformat(expiry)
 
     account = target.store._replace(key_id="7QK2", secret="its-secret").client()
-    assert read_file(account, "plain", "after")["Body"] == b"after"
-    assert '7QK2 (service account "phone" of bob)' in target.command("bucket", "access", "plain")
+    assert read_file(account, "plain", "a")["Body"] == (tmp_path / "reader.json").read_bytes()
+    if not is_old:  # The other exports have no names.
+        access = target.command("bucket", "access", "plain")
+        assert '7QK2 (service account "phone" of bob)' in access
     target.command("key", "rm", "bob", "--service-accounts", "--yes")
     with pytest.raises(ClientError, match="InvalidAccessKeyId"):
-        read_file(account, "plain", "after")
+        read_file(account, "plain", "a")
 
 
 @pytest.mark.parametrize("run_store", [run_garage, run_seaweedfs], ids=["garage", "seaweedfs"])

@@ -204,3 +204,15 @@ def test_root_s_service_accounts_are_a_loss_with_another_admin_s_key(keyed):
     keyed.minio.root_id = "ann"
     keyed.key = "ann", "ann-secret"
     assert "their user is unknown: backup." in keyed.run("--finish", status=1)
+
+
+def test_a_proxy_s_404_proves_nothing_about_another_store_s_settings(plain):
+    plain.minio.is_minio = False
+    plain.minio.alter = lambda line, _: Reply(404) if "?policy" in line else None
+    assert "could not be read: policy" in plain.run("--finish", status=1)
+
+
+def test_an_export_that_a_policy_breaks_is_no_temporary_error(plain):
+    body = b"<Error><Code>InternalError</Code><Message>empty actions not allowed</Message></Error>"
+    plain.minio.alter = lambda line, _: Reply(500, body) if "export-iam" in line else None
+    assert "a policy has NotAction" in plain.run(status=1)

@@ -99,8 +99,7 @@ class KeyTransfer:
         if ids := [k.key.id for k in keys if k.may_outlast_source and k.outcome != "skipped"]:
             self.report.add_loss(
                 f"These service accounts would never expire here: {', '.join(ids)}. "
-                f"{explain_unknown_expiry()} Remove the expired accounts from MinIO, finish with "
-                "--accept-loss, and then set the dates of the others."
+                f"{explain_unknown_expiry()} Finish with --accept-loss, and then set the dates."
             )
 
     def _warn_of_deleted_keys(self, source_ids: Collection[str]) -> None:

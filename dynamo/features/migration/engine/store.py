@@ -36,6 +36,9 @@ _DOCUMENTS = (
 _ACCESS_DOCUMENTS = ("publicAccessBlock", "ownershipControls")
 """The restrictions of public access, which MinIO does not have."""
 
+_ABSENT_WITHOUT_CODE = ("cors", "lifecycle", "website")
+"""The settings whose absence a store such as Garage may report with an empty 404."""
+
 _KEY_ADVICE = "Check the URL, and the key in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY."
 _LISTING_ADVICE = (
     "If the key may not list all buckets (s3:ListAllMyBuckets), name the buckets after the URL."
@@ -133,8 +136,9 @@ class SourceStore:
             except SourceError as error:
                 if error.is_temporary or error.code == "NoSuchBucket":
                     raise
-                # MinIO's own errors have a code, so one without it comes from a proxy.
-                is_from_proxy = self.identity.is_minio and error.status != 204 and not error.code
+                # A store's own errors have a code, so one without it comes from a proxy.
+                has_codes = self.identity.is_minio or name not in _ABSENT_WITHOUT_CODE
+                is_from_proxy = has_codes and error.status != 204 and not error.code
                 if error.status not in (204, 404, 405, 501) or is_from_proxy:
                     unread_names.append(name)
             else:
@@ -270,3 +274,12 @@ def _read_export(client: SourceClient) -> Mapping[str, Json] | None:
             return read_export(archive)
     except (BadZipFile, KeyError, ValueError):
         return None
+    except SourceError as error:
+        if "empty action" not in str(error):
+            raise
+        raise Failure(
+            "MinIO cannot export its users while a policy has NotAction. Find it with `mc admin "
+            "policy ls` and `mc admin policy info`, list its actions under Action instead, and run "
+            "the command again.",
+            ends_all=True,
+        ) from None
