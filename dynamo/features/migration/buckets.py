@@ -117,6 +117,8 @@ class BucketMigrations:
         self.require_support()
         coordinator = self.coordinator
         bucket = await coordinator.buckets.read_latest(check_bucket(request.bucket))
+        if request.new_created_ms:
+            require_writer(bucket if bucket.exists else None, request.run_id)
         if not (bucket.exists and state_of(bucket.properties)):
             bucket = await self._begin_migration(bucket, request)
         converter = self._make_converter(bucket, request.source)
@@ -126,7 +128,10 @@ class BucketMigrations:
                 raise MigrationRunEnded
             if reason := explain_other_source(state, request.source, request.created_ms):
                 raise OperationRefused("other_source", reason)
-            state = replace(state, source=request.source)
+            if request.new_created_ms:
+                require_writer(replace(bucket, properties=properties), request.run_id)
+            created_ms = request.new_created_ms or state.created_ms or request.created_ms
+            state = replace(state, source=request.source, created_ms=created_ms)
             changes = _follow_source(converter, properties, state, request.settings, False)
             return changes | {MIGRATION_RUN: request.run_id}
 
@@ -258,7 +263,7 @@ def _describe_bucket(
     name: str, bucket: Bucket | None, finished: FinishedMigration | None
 ) -> TargetBucket:
     if bucket is not None and (state := state_of(bucket.properties)):
-        return TargetBucket(name, "migrating", state.source)
+        return TargetBucket(name, "migrating", state.source, source_created_ms=state.created_ms)
     if finished is None:
         return TargetBucket(name, "local")
     is_recreated = bucket is not None and bucket.created_ms != finished.created_ms

@@ -164,7 +164,11 @@ def _migrate(session: Session, run: MigrationRun, choices: _Choices) -> None:
     # No question may come between the last check of the source and the finish.
     consents = _ask_for_consents(keys, choices) if is_finishing else []
     with context.progress.showing():
-        run.synchronize()
+        run.compare()
+    run.confirm_buckets(yes=choices.yes)
+    with context.progress.showing():
+        if not choices.dry_run:
+            run.apply()
         if is_finishing:
             run.check_unchanged()
             transfer.check_unchanged(keys)

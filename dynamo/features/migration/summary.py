@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from dynamo.cli_support.terminal import print_message, print_table
-from dynamo.client.failure import Failure
+from dynamo.client.failure import EXIT_FAILURE, EXIT_TEMPFAIL, Failure
 from dynamo.features.migration.engine.key_transfer import PlannedKey
 from dynamo.features.migration.engine.run import MigrationRun
 from dynamo.text.phrases import escape_control_chars, format_count, format_names, format_size
@@ -140,7 +140,11 @@ def conclude(run: MigrationRun, *, accepts_loss: bool) -> None:
     if failed_names := [report.subject for report in run.reports if report.error]:
         advice = " To finish the other buckets, name them." if is_blocked else ""
         names = escape_control_chars(format_names(failed_names))
-        raise Failure(f"{prefix}It failed for {names}, as explained above.{advice}")
+        is_temporary = all(report.is_temporary for report in run.reports if report.error)
+        raise Failure(
+            f"{prefix}It failed for {names}, as explained above.{advice}",
+            EXIT_TEMPFAIL if is_temporary else EXIT_FAILURE,
+        )
     if run.count_losses() and not accepts_loss:
         raise Failure(
             f"{prefix}What is named above would stay behind. Correct it and run the command "

@@ -256,12 +256,16 @@ class FakeMinio:
         return Reply(200, encrypt_answer(make_archive(files)))
 
 
-def make_meta(versions):
+def make_meta(versions, set_size=1):
     fields = [3, 3, len(versions)]
     for version in versions:
         raw_id = bytes(16) if version.id == "null" else UUID(version.id).bytes
-        header = [raw_id, version.date_ms * 10**6, bytes(4), 1 if version.parts else 2, 0, 0, 0]
-        fields += [msgspec.msgpack.encode(header), b"description"]
+        metadata = version.headers | ({"X-Amz-Tagging": version.tags} if version.tags else {})
+        signature = hashlib.md5(repr(sorted(metadata.items())).encode()).digest()[:4]
+        header = [raw_id, version.date_ms * 10**6, signature, 1 if version.parts else 2, 0, 0, 0]
+        file = {"EcM": set_size - set_size // 2, "EcN": set_size // 2, "MetaUsr": metadata}
+        description = {"V2Obj": file} if version.parts else {"DelObj": {}}
+        fields += map(msgspec.msgpack.encode, (header, description))
     body = b"".join(map(msgspec.msgpack.encode, fields))
     return b"XL2 \x01\x00\x03\x00\xc6" + len(body).to_bytes(4) + body + b"content"
 

@@ -295,7 +295,7 @@ def test_a_doubtful_source_removes_nothing_and_cannot_finish(plain, spoil):
     plain.minio.erase("box/a")
     plain.minio.erase("box/b")
     spoil(plain)
-    plain.run("--finish --accept-loss", status=1)
+    plain.run("--finish --accept-loss", status=75 if spoil is fail_listing else 1)
     assert plain.list_versions() == copies
     assert plain.bucket().put("new", b"1").status == 409
 

@@ -11,6 +11,7 @@ from dynamo.features.migration.rules.state import (
     choose_settings,
     digest_setting,
     explain_other_source,
+    is_likely_same_bucket,
 )
 from dynamo.kernel.coordinator.migration_guard import require_record_writer, require_writer
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
@@ -78,6 +79,16 @@ def test_only_the_same_store_with_no_narrower_key_continues(recorded, source, re
     message = explain_other_source(state, SourceIdentity(*source), 5)
     assert reason in message if reason else not message
     assert (reason or "created again") in explain_other_source(state, SourceIdentity(*source), 6)
+
+
+@pytest.mark.parametrize(("recorded_ms", "created_ms"), [(0, 5), (5, 0), (0, 0)])
+def test_an_unknown_creation_date_proves_nothing(recorded_ms, created_ms):
+    source = SourceIdentity("a")
+    assert not explain_other_source(MigrationState(source, recorded_ms), source, created_ms)
+
+
+def test_a_bucket_is_likely_the_same_if_at_least_half_of_its_copies_are_kept():
+    assert [is_likely_same_bucket(kept, 2) for kept in (1, 2, 3)] == [False, True, True]
 
 
 @pytest.mark.parametrize(

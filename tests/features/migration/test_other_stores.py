@@ -9,7 +9,7 @@ import pytest
 from dynamo.features.s3_client.header_encoding import decode_metadata, encode_ascii
 from tests.features.migration.fake_minio import LOCK, OWNER, VERSIONING, Reply, error, xml
 
-TEMPORARY = 1
+TEMPORARY = 75
 
 RETENTION = {
     "x_amz_object_lock_mode": "GOVERNANCE",

@@ -155,7 +155,7 @@ def test_a_search_result_is_read_whole_or_rejected(sizes, data):
 @pytest.mark.parametrize("count", [1, 127, 128, 300])
 def test_the_versions_of_an_unlisted_key_are_read(count):
     hints = inspection.read_versions(make_meta([Version("null", 5, None)] * count))
-    assert hints == [("null", 5_000_000, True)] * count
+    assert [hint[:3] for hint in hints] == [("null", 5_000_000, True)] * count
 
 
 @given(st.binary(max_size=40))

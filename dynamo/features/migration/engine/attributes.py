@@ -58,6 +58,8 @@ class AttributeReader:
 
         Those that stay unknown keep their value in `copied`.
         """
+        if entry.is_from_drives and entry.attributes is not None:
+            return entry.attributes
         tags = self._read_tags(entry, headers, had_tags=bool(copied.tags))
         retention = self._read_retention(entry, headers)
         hold = self._read_hold(entry, headers)

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import re
-from collections import Counter
-from collections.abc import Iterable, Iterator
-from itertools import islice
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain, islice
 from typing import cast
 
 import attrs
+from msgspec.structs import replace
 
 from dynamo.cli_support.threads import run_in_threads
 from dynamo.client.failure import Failure
 from dynamo.errors import BadRequest
 from dynamo.features.migration.engine.files import SourceFiles
-from dynamo.features.migration.engine.hidden_keys import BlindSpot, HiddenKeySearch
 from dynamo.features.migration.engine.inventory import Inventory
+from dynamo.features.migration.engine.listing import SourceListing
 from dynamo.features.migration.engine.report import Progress, Report
 from dynamo.features.migration.engine.source import SourceError
 from dynamo.features.migration.engine.store import SourceStore
@@ -26,6 +25,7 @@ from dynamo.features.migration.engine.transfer import (
     describe_loss,
 )
 from dynamo.features.migration.rules import protocol
+from dynamo.features.migration.rules.documents import has_same_settings
 from dynamo.features.migration.rules.entries import SourceEntry
 from dynamo.features.migration.rules.plan import (
     Copy,
@@ -36,13 +36,12 @@ from dynamo.features.migration.rules.plan import (
     pair_files,
     plan_file,
 )
+from dynamo.features.migration.rules.state import has_date_moved
 from dynamo.features.record_transfer.rules.protocol import OfBucket
 from dynamo.kernel.model.names import check_key
 from dynamo.text.phrases import format_count, format_names, format_size
 
 BATCH_STEPS_MAX = 50
-
-_WORD = re.compile(rb'[^<>",]+')
 
 
 @attrs.frozen(repr=False)
@@ -59,6 +58,25 @@ class RunContext:
     is_dry_run: bool
 
 
+@attrs.define
+class PlanCounts:
+    """The size of a bucket's plan. All but the bytes count versions."""
+
+    listed: int = 0
+    refused: int = 0
+    copies: int = 0
+    copy_bytes: int = 0
+    superseding: int = 0
+    reviews: int = 0
+    changed: int = 0
+    """The reviews for which the listing shows other attributes than the copy has."""
+
+    removals: int = 0
+    kept: int = 0
+    outdated: int = 0
+    """The earlier copies that will be removed or replaced. The others are `kept`."""
+
+
 @attrs.define(eq=False, repr=False)
 class BucketSync:
     """Its methods raise `SourceError` and `Failure`."""
@@ -66,14 +84,18 @@ class BucketSync:
     context: RunContext
     name: str
     created_ms: int
+    """The source's creation date before the listing, or 0 if it is unknown."""
+
+    recorded_ms: int
+    """The date with which the cluster knows the source's bucket."""
+
     report: Report
     settings: protocol.SourceSettings = attrs.field(init=False)
     begun: protocol.BegunRun = attrs.field(init=False)
-    planned: Counter[str] = attrs.field(factory=Counter, init=False)
-    """The steps of the last plan by kind, and the bytes to copy."""
-
+    planned: PlanCounts = attrs.field(factory=PlanCounts, init=False)
+    _request: protocol.RunToBegin = attrs.field(init=False)
     _files: SourceFiles = attrs.field(init=False)
-    _has_searched: bool = attrs.field(default=False, init=False)
+    _listing: SourceListing = attrs.field(init=False)
 
     def begin(self, *, is_dry_run: bool, takes_over: bool = False) -> None:
         """Become the bucket's only writer, and copy the settings that are not postponed."""
@@ -82,11 +104,11 @@ class BucketSync:
         self.settings = store.read_settings(self.name)
         may_have_locks = "object-lock" in (*self.settings.documents, *self.settings.unread)
         self._files = SourceFiles(store, self.name, may_have_locks)
-        request = protocol.RunToBegin(
+        self._request = request = protocol.RunToBegin(
             self.name,
             context.run_id,
             store.identity,
-            self.created_ms,
+            self.recorded_ms,
             self.settings,
             takes_over,
             is_dry_run,
@@ -104,47 +126,27 @@ class BucketSync:
         if not store.identity.is_minio and "versioning" in self.settings.documents:
             self.report.add_loss("Its old versions and delete markers stay behind.")
 
+    def record_creation_date(self) -> None:
+        """Accept the date from before the listing. A later one may be that of another bucket."""
+        if self.created_ms and self.created_ms != self.recorded_ms:
+            request = replace(self._request, new_created_ms=self.created_ms)
+            self.context.target.migrations.send("begin", request, protocol.BegunRun)
+
+    def require_bucket(self, dates: Mapping[str, int]) -> None:
+        """Raise if the source's bucket is gone. Only MinIO's date proves that it is a new one."""
+        if self.name not in dates or (
+            self.context.store.identity.is_minio
+            and has_date_moved(self.created_ms, dates[self.name])
+        ):
+            raise Failure("The source's bucket was deleted during the run. Its copies stay.")
+
     def list_source(self) -> None:
         """Read the source's whole listing, before anything is changed because of it."""
         context = self.context
-        context.progress.begin(f"Listing {self.name}")
-        context.inventory.clear_entries(self.name)
-        is_empty = True
-        blind_spot = BlindSpot()
-        for page in self._files.list_pages():
-            context.inventory.add_entries(self.name, page)
-            context.progress.advance(len(page))
-            is_empty &= not page
-            blind_spot.add_keys(entry.key for entry in page)
-        self._check_uploads()
-        if context.store.identity.is_minio:
-            search = HiddenKeySearch(self._files, context.inventory, context.progress)
-            try:
-                for key, reason in search.run(is_listing_empty=is_empty):
-                    self.report.add_loss(reason, key)
-                self._has_searched = True
-                blind_spot.report_to(self.report)
-            except SourceError as error:
-                advice = "" if context.store.is_root else " Use MinIO's root key."
-                self.report.add_loss(
-                    "Could not search for the keys that MinIO does not list, such as a/b beside "
-                    f"a. {error}{advice}"
-                )
-
-    def _check_uploads(self) -> None:
-        try:
-            keys = self.context.store.list_upload_keys(self.name)
-        except SourceError as error:
-            if error.is_temporary:
-                raise
-            self.report.add_loss(
-                f"Unfinished uploads may stay behind, since they could not be listed. {error} "
-                "Check that the key has the permission s3:ListBucketMultipartUploads."
-            )
-            return
-        if keys:
-            names = format_names(set(keys))
-            self.report.add_loss(f"Unfinished uploads stay behind, such as {names}.")
+        self._listing = SourceListing(
+            self._files, context.inventory, context.progress, self.report, context.is_finish
+        )
+        self._listing.read()
 
     def plan(self, *, is_check: bool = False) -> None:
         """Compare the listing with the copies. A check leaves out the reviews that are routine."""
@@ -152,12 +154,15 @@ class BucketSync:
         is_minio = context.store.identity.is_minio
         context.progress.begin(f"Comparing {self.name}")
         context.inventory.clear_steps(self.name)
-        self.planned = Counter()
+        self.planned = planned = PlanCounts()
         bucket = OfBucket(self.name, self.begun.bucket_id)
         records = context.target.backups.list_records(bucket, "", None) if bucket.bucket_id else ()
-        for key, history, copies in pair_files(context.inventory.list_entries(self.name), records):
+        entries = context.inventory.list_entries(self.name)
+        if self._may_be_stale and self._files.may_have_locks and context.is_finish and not is_check:
+            entries = (e if e.is_marker else replace(e, attributes=None) for e in entries)
+        for key, history, copies in pair_files(entries, records):
             context.progress.advance(len(history))
-            self.planned["listed"] += len(history)
+            planned.listed += len(history)
             try:
                 steps = plan_file(
                     history,
@@ -167,22 +172,39 @@ class BucketSync:
                     avoids_null=not is_minio and "object-lock" in self.settings.documents,
                 )
             except ForeignFile as error:
-                self.planned["refused"] += 1
+                planned.refused += 1
                 self.report.add_loss(str(error), key)
                 continue
+            kept_count = len(history)
             for step in steps:
+                kept_count -= isinstance(step, Copy)
                 self._add_step(step)
+            planned.kept += kept_count
+            planned.outdated += len(copies) - kept_count
+
+    @property
+    def _may_be_stale(self) -> bool:
+        """True if nothing has checked the tags and locks in the listing against the drives."""
+        return self.context.store.identity.is_minio and not self._listing.has_read_drives
 
     def _add_step(self, step: Step) -> None:
-        if isinstance(step, Copy):
-            if reason := self._explain_refusal(step.entry):
-                self.planned["refused"] += 1
-                self.report.add_loss(describe_loss(step.entry, reason), step.entry.key)
-                return
-            self.planned.update(bytes=step.entry.size, superseding=step.supersedes)
+        planned = self.planned
+        if isinstance(step, Removal):
+            planned.removals += 1
         elif isinstance(step, Review):
-            self.planned["changed"] += step.copy.entry.attributes is not None
-        self.planned[type(step).__name__.lower()] += 1
+            entry = step.copy.entry
+            planned.reviews += 1
+            planned.changed += entry.attributes is not None
+            if self._may_be_stale:
+                step = replace(step, copy=replace(step.copy, entry=replace(entry, attributes=None)))
+        elif reason := self._explain_refusal(step.entry):
+            planned.refused += 1
+            self.report.add_loss(describe_loss(step.entry, reason), step.entry.key)
+            return
+        else:
+            planned.copies += 1
+            planned.copy_bytes += step.entry.size
+            planned.superseding += step.supersedes
         self.context.inventory.add_step(self.name, step)
 
     def _explain_refusal(self, entry: SourceEntry) -> str:
@@ -198,20 +220,24 @@ class BucketSync:
 
     def copy(self) -> None:
         """Perform the planned copies and reviews."""
-        context = self.context
-        count = self.planned["copy"] + self.planned["review"]
-        batch_size = min(count // context.jobs + 1, BATCH_STEPS_MAX)
-        steps = (step for _, step in context.inventory.list_steps(self.name, removals=False))
+        self._perform(self._list_steps(removals=False), self.planned.copies + self.planned.reviews)
+
+    def _list_steps(self, *, removals: bool) -> Iterator[Step]:
+        return (step for _, step in self.context.inventory.list_steps(self.name, removals=removals))
+
+    def _perform(self, steps: Iterator[Step], count: int) -> None:
+        jobs = self.context.jobs
+        batch_size = min(count // jobs + 1, BATCH_STEPS_MAX)
         batches = _form_batches(cast("Iterator[Copy | Review]", steps), batch_size)
         transfer = self._make_transfer()
-        run_in_threads(batches, lambda: transfer.perform, min(context.jobs, count))
+        run_in_threads(batches, lambda: transfer.perform, min(jobs, count))
 
     def remove(self) -> None:
         """Remove the copies that the source no longer has, if it confirms each of them."""
         context = self.context
-        if self.planned["superseding"]:
+        if self.planned.superseding:
             self.plan(is_check=True)
-        if not (count := self.planned["removal"]):
+        if not (count := self.planned.removals):
             return
         if self.report.counts["denied"]:
             self.report.add_loss(
@@ -222,11 +248,10 @@ class BucketSync:
         context.progress.begin(f"Checking deletes in {self.name}", count)
         removals = context.inventory.list_steps(self.name, removals=True)
         run_in_threads(removals, lambda: self._confirm_removal, min(context.jobs, count))
-        if context.store.list_buckets().get(self.name) != self.created_ms:
-            raise Failure("The source's bucket was deleted during the run. Nothing was removed.")
+        self.require_bucket(context.store.list_buckets())
         changes = (
             protocol.ChangedVersion(step.key, step.version_id, None)
-            for _, step in context.inventory.list_steps(self.name, removals=True)
+            for step in self._list_steps(removals=True)
             if isinstance(step, Removal)
         )
         transfer = self._make_transfer()
@@ -243,10 +268,11 @@ class BucketSync:
                 return
             is_listed = self._files.find_listed(step.key, step.origin) is not None
         except SourceError as error:
-            message = f"Nothing was removed, because it is unknown whether {step.key!r} is gone."
-            raise Failure(f"{message} {error}") from None
+            message = f"It is unknown whether {step.key!r} is gone."
+            raise SourceError(f"{message} {error}", error.status, error.code) from None
         self.context.inventory.drop_step(number)
-        is_new = self._has_searched and not self.context.inventory.has_key(self.name, step.key)
+        is_searched = self._listing.has_read_drives and "\\" not in step.key.rpartition("/")[0]
+        is_new = is_searched and not self.context.inventory.has_key(self.name, step.key)
         if is_listed or is_new:
             self.report.count(changed_meanwhile=1)
         else:
@@ -260,27 +286,39 @@ class BucketSync:
 
         No operator can accept such a change, because further ones may follow it unnamed.
         """
-        inventory = self.context.inventory
-        digest = inventory.digest_entries(self.name)
-        failed_count = self.report.counts["file_losses"] - self.planned["refused"]
+        counts = self.report.counts
+        fingerprint = self._take_fingerprint()
+        failed_count = max(counts["file_losses"] - self.planned.refused, 0)
         self.list_source()
         self.plan(is_check=True)
-        steps = (
-            s for kind in (False, True) for _, s in inventory.list_steps(self.name, removals=kind)
-        )
+        steps = chain(self._list_steps(removals=False), self._list_steps(removals=True))
         names = format_names({_key_of(step) for step in islice(steps, 5)})
         examples = names and f" These files differ: {names}."
-        if digest != inventory.digest_entries(self.name):
+        is_incomplete = self.planned.copies + self.planned.removals > failed_count
+        if (
+            fingerprint != self._take_fingerprint()
+            or (is_incomplete and counts["changed_meanwhile"])
+            or self._has_new_attributes()
+        ):
             self.report.fail(
                 f"The source has changed during the finish.{examples} Stop all its writers, and "
                 "repeat the finish."
             )
-        elif sum(self.planned[kind] for kind in ("copy", "review", "removal")) > max(
-            failed_count, 0
-        ):
+        elif is_incomplete:
             self.report.add_loss(f"The copy is incomplete.{examples}")
-        if not _has_same_settings(self.context.store.read_settings(self.name), self.settings):
+        if not has_same_settings(self.context.store.read_settings(self.name), self.settings):
             self.report.fail("The source's settings have changed during the finish. Repeat it.")
+
+    def _take_fingerprint(self) -> tuple[bytes, int]:
+        return self.context.inventory.digest_entries(self.name), self._listing.undecided_count
+
+    def _has_new_attributes(self) -> bool:
+        """Review the copies that differ from the listing, because that may be what is stale."""
+        counts = self.report.counts
+        change_count = counts["updated"] + counts["copied"] + counts["changed_meanwhile"]
+        reviews = (step for step in self._list_steps(removals=False) if isinstance(step, Review))
+        self._perform(reviews, self.planned.reviews)
+        return counts["updated"] + counts["copied"] + counts["changed_meanwhile"] > change_count
 
     def finish(self) -> None:
         request = protocol.RunToFinish(
@@ -306,16 +344,6 @@ def _key_of(step: Step) -> str:
     if isinstance(step, Removal):
         return step.key
     return (step if isinstance(step, Copy) else step.copy).entry.key
-
-
-def _has_same_settings(first: protocol.SourceSettings, second: protocol.SourceSettings) -> bool:
-    """Compare the words of each document in any order. MinIO shuffles its lists and tags."""
-
-    def summarize(settings: protocol.SourceSettings) -> object:
-        words = {name: sorted(_WORD.findall(text)) for name, text in settings.documents.items()}
-        return words, settings.quota_bytes
-
-    return summarize(first) == summarize(second)
 
 
 def _form_batches(steps: Iterable[Copy | Review], size: int) -> Iterator[list[Copy | Review]]:

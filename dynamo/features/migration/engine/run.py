@@ -8,11 +8,12 @@ import attrs
 
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.features.migration.engine.bucket_sync import BucketSync, RunContext
+from dynamo.features.migration.engine.creation_date import confirm_moved_date
 from dynamo.features.migration.engine.report import Report
 from dynamo.features.migration.engine.source import SourceError
 from dynamo.features.migration.engine.target import ends_run
 from dynamo.features.migration.rules.protocol import TargetBucket
-from dynamo.features.migration.rules.state import ABANDON_ADVICE
+from dynamo.features.migration.rules.state import ABANDON_ADVICE, has_date_moved
 from dynamo.text.phrases import escape_control_chars, format_names
 
 
@@ -101,7 +102,10 @@ class MigrationRun:
                 "changed. To migrate this one from the present store, name it after the URL."
             )
         else:
-            self._syncs.append(BucketSync(self.context, name, self._source_buckets[name], report))
+            recorded_ms = created_ms = self._source_buckets[name]
+            if target is not None and not self.context.store.identity.is_minio:
+                recorded_ms = target.source_created_ms or created_ms
+            self._syncs.append(BucketSync(self.context, name, created_ms, recorded_ms, report))
             if is_new:
                 (self.taken_names if target else self.new_names).append(name)
 
@@ -110,7 +114,7 @@ class MigrationRun:
         if sync.name in self.new_names + self.taken_names:
             sync.begin(is_dry_run=True)
 
-    def synchronize(self) -> None:
+    def compare(self) -> None:
         context = self.context
         self._for_each(
             lambda sync: sync.begin(
@@ -120,29 +124,39 @@ class MigrationRun:
         self._for_each(BucketSync.list_source)
         self._for_each(BucketSync.plan)
         for sync in self.syncs:
-            sync.report.count(listed=sync.planned["listed"])
-        if context.is_dry_run:
-            for sync in self.syncs:
-                planned = sync.planned
+            planned = sync.planned
+            sync.report.count(listed=planned.listed)
+            if context.is_dry_run:
                 sync.report.count(
-                    copied=planned["copy"],
-                    bytes=planned["bytes"],
-                    updated=planned["changed"],
-                    removed=planned["removal"],
+                    copied=planned.copies,
+                    bytes=planned.copy_bytes,
+                    updated=planned.changed,
+                    removed=planned.removals,
                 )
-            return
-        versions = sum(sync.planned["copy"] + sync.planned["review"] for sync in self.syncs)
-        size = sum(sync.planned["bytes"] for sync in self.syncs)
-        context.progress.begin("Copying", versions, size)
+
+    def confirm_buckets(self, *, yes: bool) -> None:
+        """Make sure that each listing is of the bucket that was copied so far. This may ask."""
+        dates = self.context.store.list_buckets()
+
+        def confirm(sync: BucketSync) -> None:
+            sync.require_bucket(dates)
+            seen_dates = sync.created_ms, dates[sync.name]
+            if any(has_date_moved(sync.recorded_ms, date_ms) for date_ms in seen_dates):
+                confirm_moved_date(sync, yes=yes)
+
+        self._for_each(confirm)
+
+    def apply(self) -> None:
+        versions = sum(sync.planned.copies + sync.planned.reviews for sync in self.syncs)
+        size = sum(sync.planned.copy_bytes for sync in self.syncs)
+        self.context.progress.begin("Copying", versions, size)
         self._for_each(BucketSync.copy)
         self._for_each(BucketSync.remove)
 
     def check_unchanged(self) -> None:
         self._for_each(BucketSync.check_unchanged)
         buckets = self.context.store.list_buckets()
-        for sync in self.syncs:
-            if buckets.get(sync.name) != sync.created_ms:
-                sync.report.fail("The source's bucket was deleted during the run.")
+        self._for_each(lambda sync: sync.require_bucket(buckets))
         if not self.selection and (names := buckets.keys() - self._source_buckets.keys()):
             self.store_report.add_loss(
                 f"These buckets were created during the finish: {format_names(names)}."
@@ -157,7 +171,11 @@ class MigrationRun:
                 step(sync)
             except SourceError as error:
                 self.context.store.list_buckets()  # This ends the run if the source is down.
-                sync.report.fail(f"It could not be read, and nothing was removed here. {error}")
+                advice = " Run the command again when the source is healthy." * error.is_temporary
+                sync.report.fail(
+                    f"It could not be read, so it stays unfinished. {error}{advice}",
+                    is_temporary=error.is_temporary,
+                )
             except Failure as failure:
                 if ends_run(failure) or failure.code == "not_implemented":
                     raise

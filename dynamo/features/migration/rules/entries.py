@@ -51,6 +51,8 @@ class SourceEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """None if the listing does not show them."""
 
     has_customer_key: bool = False
+    is_from_drives: bool = False
+    """True if `attributes` were read from MinIO's drives, because its responses may be stale."""
 
 
 def parse_entries(

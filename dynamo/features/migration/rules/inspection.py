@@ -1,8 +1,8 @@
-"""Decodes the answer of MinIO's `inspect-data`, which alone reveals the keys that it does not list.
+"""Decodes the answer of MinIO's `inspect-data`, which alone reveals what each drive has stored.
 
 The answer is a key followed by a zip archive, encrypted in fragments with AES-GCM. The archive has
-each file's `xl.meta`, which begins with the ids and dates of its versions. All of this is only a
-hint: the source must confirm each version through S3.
+each drive's `xl.meta` of each file, which describes its versions. That does not prove that a
+version exists: the source must list it, or confirm it through S3.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ import struct
 import zlib
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
-from uuid import UUID
 
 import msgspec
 from cryptography.exceptions import InvalidTag
@@ -33,17 +32,61 @@ _FOLDER_SUFFIX = "__XLDIR__"
 _DELETE_MARKER_TYPE = 2
 
 
+class IncompleteAnswer(ValueError):
+    def __init__(self) -> None:
+        super().__init__("is incomplete")
+
+
 class VersionHint(NamedTuple):
+    version_id: str
+    date_ms: int
+    is_marker: bool
+
+
+class DriveVersion(NamedTuple):
+    """A version as one drive has it."""
+
     version_id: str
     date_ns: int
     is_marker: bool
+    signature: bytes
+    """MinIO's digest of the description. Drives that agree have the same."""
+
+    set_size: int
+    """How many drives should have it. 0 for a delete marker, and for a format before 2020."""
+
+    metadata: bytes
+    """For `read_headers`."""
+
+
+class _File(msgspec.Struct):
+    data_drives: int = msgspec.field(default=0, name="EcM")
+    parity_drives: int = msgspec.field(default=0, name="EcN")
+    metadata: msgspec.Raw = msgspec.field(default=msgspec.Raw(b"\xc0"), name="MetaUsr")
+
+
+class _Description(msgspec.Struct):
+    file: _File | None = msgspec.field(default=None, name="V2Obj")
+
+
+class _Header(msgspec.Struct, array_like=True):
+    raw_id: bytes
+    date_ns: int
+    signature: bytes
+    kind: int
+
+
+_header_decoder = msgspec.msgpack.Decoder(_Header)
+_description_decoder = msgspec.msgpack.Decoder(_Description)
 
 
 def decrypt_answer(read: Callable[[int], bytes]) -> Iterator[bytes]:
     """Yield the archive. Raise `ValueError` if the answer is incomplete or has another format."""
     head = read(1 + _KEY_BYTES)
-    if head[:1] != b"\x01" or len(head) <= _KEY_BYTES:
+    if head[:1] not in (b"", b"\x01"):
         raise ValueError("has an unknown format")
+    if len(head) <= _KEY_BYTES:
+        raise IncompleteAnswer
     cipher = AESGCM(head[1:])
     tag = cipher.encrypt(bytes(12), b"", None)
     fragment = read(_FRAGMENT_BYTES)
@@ -53,7 +96,7 @@ def decrypt_answer(read: Callable[[int], bytes]) -> Iterator[bytes]:
         try:
             yield cipher.decrypt(nonce, fragment, (b"\x00" if next_fragment else b"\x80") + tag)
         except InvalidTag:
-            raise ValueError("is incomplete") from None
+            raise IncompleteAnswer from None
         if not (fragment := next_fragment):
             return
 
@@ -83,7 +126,7 @@ class ArchiveReader:
 
     def _fill(self) -> None:
         if (piece := next(self._pieces, None)) is None:
-            raise ValueError("is incomplete")
+            raise IncompleteAnswer
         self._buffer += piece
 
     def _take(self, size: int) -> bytes:
@@ -115,7 +158,7 @@ def key_of(path: str, bucket_folders: tuple[str, ...]) -> str:
     return key.removesuffix(_FOLDER_SUFFIX) + "/" if key.endswith(_FOLDER_SUFFIX) else key
 
 
-def read_versions(meta: bytes) -> list[VersionHint]:
+def read_versions(meta: bytes) -> list[DriveVersion]:
     """Return the versions in an `xl.meta`. Raise `ValueError` for a format before 2021."""
     if not meta.startswith(_META_START):
         raise ValueError("has an unknown format")
@@ -125,17 +168,35 @@ def read_versions(meta: bytes) -> list[VersionHint]:
         # Two format numbers and a count precede a header and a description for each version.
         count = body[2] if body[2] < 0x80 else int.from_bytes(body[3 : 3 + _count_bytes(body[2])])
         array_start = b"\xdd" + (3 + 2 * count).to_bytes(4)
-        headers = map(msgspec.msgpack.decode, msgspec.msgpack.decode(array_start + body)[3::2])
-        return [
-            VersionHint(
-                str(UUID(bytes=raw_id)) if any(raw_id) else NULL,
-                int(date_ns),
-                kind == _DELETE_MARKER_TYPE,
-            )
-            for raw_id, date_ns, _, kind, *_ in headers
-        ]
+        fields = msgspec.msgpack.decode(array_start + body)
+        return list(map(_read_version, fields[3::2], fields[4::2]))
     except (msgspec.MsgspecError, LookupError, TypeError, OverflowError, AssertionError):
         raise ValueError("has an unknown format") from None
+
+
+def _read_version(raw_header: bytes, raw_description: bytes) -> DriveVersion:
+    header = _header_decoder.decode(raw_header)
+    file = _description_decoder.decode(raw_description).file or _File()
+    text = header.raw_id.hex()
+    version_id = f"{text[:8]}-{text[8:12]}-{text[12:16]}-{text[16:20]}-{text[20:]}"
+    return DriveVersion(
+        version_id if any(header.raw_id) else NULL,
+        header.date_ns,
+        header.kind == _DELETE_MARKER_TYPE,
+        header.signature,
+        file.data_drives + file.parity_drives,
+        bytes(file.metadata),
+    )
+
+
+def read_headers(metadata: bytes) -> dict[str, str]:
+    """Return a version's headers, tags and locks by lower-case name. Raises `ValueError`."""
+    try:
+        headers = msgspec.msgpack.decode(metadata, type=dict[str, str] | None) or {}
+    except msgspec.MsgspecError:
+        raise ValueError("has an unknown format") from None
+    # An update adds a lock in lower case, beside the spelling with which it was replicated.
+    return {name.lower(): headers[name] for name in sorted(headers)}
 
 
 def _count_bytes(type_byte: int) -> int:

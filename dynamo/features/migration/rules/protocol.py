@@ -52,6 +52,9 @@ class TargetBucket(msgspec.Struct, frozen=True):
     site_id: str = ""
     """The bucket's globally unique id, which the S3 port reveals too."""
 
+    source_created_ms: int = 0
+    """The recorded creation date of the source's bucket, during a migration."""
+
     def has_source(self, source: SourceIdentity) -> bool:
         return self.source is not None and self.source.is_same_store(source)
 
@@ -77,6 +80,8 @@ class RunToBegin(msgspec.Struct, frozen=True):
     """True if the user agrees that an existing empty bucket is used."""
 
     is_dry_run: bool = False
+    new_created_ms: _Time = 0
+    """The date to record in place of `created_ms`. The run must already be the latest."""
 
 
 class BegunRun(msgspec.Struct, frozen=True):

@@ -42,7 +42,7 @@ class MigrationState(msgspec.Struct, frozen=True):
 
     source: SourceIdentity
     created_ms: int
-    """When the bucket was created in the source."""
+    """When the bucket was created in the source, or 0 if that is unknown."""
 
     copied: dict[str, str] = {}
     """A digest of each setting that the migration has written, by name."""
@@ -80,12 +80,22 @@ def explain_other_source(state: MigrationState, source: SourceIdentity, created_
             "Its migration began with another key, and this one may see fewer files. "
             f"Use {keys}MinIO's root key."
         )
-    if created_ms != state.created_ms:
+    if has_date_moved(state.created_ms, created_ms):
         return (
             "The source's bucket was created again after the migration began, or this is "
             f"another store. {ABANDON_ADVICE}"
         )
     return ""
+
+
+def has_date_moved(first_ms: int, second_ms: int) -> bool:
+    """Compare two creation dates. 0 is unknown, and proves nothing."""
+    return bool(first_ms and second_ms) and first_ms != second_ms
+
+
+def is_likely_same_bucket(kept_count: int, outdated_count: int) -> bool:
+    """Judge by the copies. The files of a new bucket have new dates, so none would be kept."""
+    return kept_count >= outdated_count
 
 
 def digest_setting(value: Value) -> str:
