@@ -1,8 +1,9 @@
-"""Times `dynamo migrate` from MinIO beside `rclone sync`, and measures its requests and memory.
+"""Times `dynamo migrate` from MinIO beside `rclone sync`, and measures its finish and its memory.
 
 The tools take turns with their default settings, each into three new nodes, and then repeat their
-run. For the memory, `dynamo migrate` copies each number of files into one new node. minio and
-rclone must be on the PATH.
+run. The writers' pause is the duration of a finish from a MinIO of four drives into one node, after
+a first run and 100 further uploads. For the memory, `dynamo migrate` copies each number of files
+into one new node. minio and rclone must be on the PATH.
 """
 
 from __future__ import annotations
@@ -15,14 +16,18 @@ import re
 import subprocess
 import sys
 from argparse import Namespace
+from base64 import b64encode
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from hashlib import md5
 from operator import truediv
+from pathlib import Path
+from statistics import median
 from typing import NamedTuple
 
-from bench.harness.clusters import scratch_folder
+from bench.harness.clusters import exported, scratch_folder
 from bench.harness.nodes import ADMIN_TOKEN, ROOT, free_port, require_programs, write_certificate
 from bench.harness.report import (
     add_quick,
@@ -41,6 +46,12 @@ CLONED_BYTES = 100
 FOLDER_FILES = 500
 MEMORY_RATIO_MAX = 1.2
 TOOLS = ("dynamo", "rclone")
+PAUSE_DRIVES = 4
+LATE_FILES = 100
+RETENTION = {
+    "x-amz-object-lock-mode": "GOVERNANCE",
+    "x-amz-object-lock-retain-until-date": "2100-01-01T00:00:00Z",
+}
 
 MEASURER = """
 import resource, subprocess, sys, time
@@ -60,6 +71,14 @@ class Run(NamedTuple):
     """The source's S3 requests, by operation."""
 
     output: str
+    source_cpu_s: float
+    target_cpu_s: float
+
+    def describe(self) -> str:
+        return (
+            f"{self.seconds:.2f} s; CPU of the tool {self.cpu_s:.2f} s, "
+            f"MinIO {self.source_cpu_s:.2f} s, the nodes {self.target_cpu_s:.2f} s"
+        )
 
     def count_file_requests(self) -> int:
         return sum(
@@ -68,15 +87,16 @@ class Run(NamedTuple):
 
 
 @contextmanager
-def running_minio(tls: bool) -> Iterator[Store]:
-    """Yield a MinIO with one drive, the folder `drive`."""
+def running_minio(tls: bool, drives: int) -> Iterator[Store]:
+    """Yield a MinIO whose drives are the folders `drive0`, `drive1` and so on."""
     with scratch_folder() as folder:
         minio = Store(folder, [free_port()], tls)
         if tls:
             write_certificate(folder / "public.crt", folder / "private.key")
         minio.start(
             *("minio", "server", "--quiet", "--certs-dir", folder),
-            *("--address", minio.host, folder / "drive"),
+            *("--address", minio.host, *(folder / f"drive{n}" for n in range(drives))),
+            MINIO_CI_CD="1",
             MINIO_ROOT_USER=minio.key[0],
             MINIO_ROOT_PASSWORD=minio.key[1],
             MINIO_PROMETHEUS_AUTH_TYPE="public",
@@ -91,8 +111,8 @@ def running_minio(tls: bool) -> Iterator[Store]:
             minio.kill()
 
 
-def put(store: Store, path: str, body: bytes = b"") -> None:
-    store.send("PUT", path, body, store.sign("PUT", path, {}))
+def put(store: Store, path: str, body: bytes = b"", headers: Mapping[str, str] = {}) -> None:
+    store.send("PUT", path, body, store.sign("PUT", path, headers))
 
 
 def name_file(number: int) -> str:
@@ -106,14 +126,17 @@ def upload_files(minio: Store, bucket: str, count: int, size: int) -> None:
         list(pool.map(lambda path: put(minio, path, random.randbytes(size)), paths))
 
 
-def clone_files(minio: Store, bucket: str, count: int) -> None:
-    """Upload one file, and repeat it on the drive. Its `xl.meta` has the content, but no name."""
-    upload_files(minio, bucket, 1, CLONED_BYTES)
-    folder = minio.folder / "drive" / bucket
-    content = (folder / name_file(0) / "xl.meta").read_bytes()
-    for number in range(1, count):
-        (folder / name_file(number)).mkdir(parents=True)
-        (folder / name_file(number) / "xl.meta").write_bytes(content)
+def clone_files(minio: Store, bucket: str, count: int, *, is_locked: bool = False) -> None:
+    """Upload one file, and repeat it on the drives. Its `xl.meta` has the content, but no name."""
+    put(minio, f"/{bucket}", b"", {"x-amz-bucket-object-lock-enabled": str(is_locked).lower()})
+    body = random.randbytes(CLONED_BYTES)
+    lock = RETENTION | {"content-md5": b64encode(md5(body).digest()).decode()}
+    put(minio, f"/{bucket}/{name_file(0)}", body, lock if is_locked else {})
+    for folder in minio.folder.glob(f"drive*/{bucket}"):
+        content = (folder / name_file(0) / "xl.meta").read_bytes()
+        for number in range(1, count):
+            (folder / name_file(number)).mkdir(parents=True)
+            (folder / name_file(number) / "xl.meta").write_bytes(content)
 
 
 def count_requests(minio: Store) -> Counter[str]:
@@ -127,7 +150,6 @@ def make_environment(minio: Store, target: Store) -> dict[str, str]:
     environment = {
         "PATH": os.environ["PATH"],
         "HOME": str(target.folder),
-        "PYTHONPATH": str(ROOT),
         "AWS_EC2_METADATA_DISABLED": "true",
         "AWS_ACCESS_KEY_ID": minio.key[0],
         "AWS_SECRET_ACCESS_KEY": minio.key[1],
@@ -146,11 +168,13 @@ def make_environment(minio: Store, target: Store) -> dict[str, str]:
     return environment
 
 
-def measure(minio: Store, target: Store, *command: str) -> Run:
+def measure(minio: Store, target: Store, *command: str, tree: Path = ROOT) -> Run:
     requests_before = count_requests(minio)
+    cpu_before = minio.cpu(), target.cpu()
     result = subprocess.run(
         [sys.executable, "-S", "-c", MEASURER, *command],
         env=make_environment(minio, target),
+        cwd=tree,
         input="",
         capture_output=True,
         text=True,
@@ -159,21 +183,27 @@ def measure(minio: Store, target: Store, *command: str) -> Run:
         raise SystemExit(f"{' '.join(command)} failed: {result.stderr[-2000:]}")
     output, _, figures = result.stdout.rstrip().rpartition("\n")
     seconds, cpu_s, peak_mib = map(float, figures.split())
-    return Run(seconds, cpu_s, peak_mib, count_requests(minio) - requests_before, output)
+    requests = count_requests(minio) - requests_before
+    server_cpu_s = minio.cpu() - cpu_before[0], target.cpu() - cpu_before[1]
+    return Run(seconds, cpu_s, peak_mib, requests, output, *server_cpu_s)
 
 
 def copy_bucket(tool: str, minio: Store, target: Store, bucket: str) -> Run:
     if tool == "rclone":
         return measure(minio, target, "rclone", "sync", f"old:{bucket}", f"new:{bucket}")
+    return migrate(minio, target, bucket)
+
+
+def migrate(minio: Store, target: Store, *words: str, tree: Path = ROOT) -> Run:
     options = ["--yes", "--json", *["--source-ca", str(minio.folder / "public.crt")] * minio.tls]
-    command = sys.executable, "-m", "dynamo.cli", "migrate", minio.url, bucket, *options
-    return measure(minio, target, *command)
+    command = sys.executable, "-m", "dynamo.cli", "migrate", minio.url, *words, *options
+    return measure(minio, target, *command, tree=tree)
 
 
 @contextmanager
-def running_target(tls: bool, size: int) -> Iterator[Store]:
+def running_target(tls: bool, size: int, tree: Path = ROOT) -> Iterator[Store]:
     """Yield new nodes, with a key that owns all buckets."""
-    with running_store("ours-tls" if tls else "ours", size) as target:
+    with running_store("ours-tls" if tls else "ours", size, tree) as target:
         target.servers[0].require("PUT", f"/v1/keys/{target.key[0]}/rights", {"right": "owner"})
         yield target
 
@@ -190,7 +220,7 @@ def compare_tools(minio: Store, options: Namespace) -> str:
                 for bucket in sets:
                     for step in ("first", "repeat"):
                         run = copy_bucket(tool, minio, target, bucket)
-                        say(f"{tool}, {bucket}, {step}: {run.seconds:.2f} s, CPU {run.cpu_s:.2f} s")
+                        say(f"{tool}, {bucket}, {step}: {run.describe()}")
                         runs[bucket, step, tool].append(run)
                     measure(minio, target, "rclone", "check", f"old:{bucket}", f"new:{bucket}")
     labels = {
@@ -209,10 +239,34 @@ def compare_tools(minio: Store, options: Namespace) -> str:
             rows.append([label, step, *map(format_range, [*seconds, ratios]), *requests])
         if runs[bucket, "first", "dynamo"][0].count_file_requests() < sets[bucket][0]:
             raise SystemExit("MinIO's metrics do not count the requests.")
+        first_s = [median(run.seconds for run in runs[bucket, "first", tool]) for tool in TOOLS]
+        say(f"The first run of {bucket} files is not slower: {verdict(first_s[0] <= first_s[1])}")
         is_quiet = not any(run.count_file_requests() for run in runs[bucket, "repeat", "dynamo"])
         say(f"A repeat sends no request for a {bucket} file: {verdict(is_quiet)}")
     head = ["Files", "Run", "dynamo, s", "rclone, s", "ratio"]
     head += [f"{tool}: source requests (for files)" for tool in TOOLS]
+    return format_table(head, rows, labels=2)
+
+
+def compare_pauses(minio: Store, options: Namespace, trees: Mapping[str, Path]) -> str:
+    """Return a table of the time that a finish takes with the code of each tree."""
+    rows = []
+    for bucket, is_locked in (("plain", False), ("locked", True)):
+        clone_files(minio, bucket, options.pause, is_locked=is_locked)
+        seconds = []
+        for name, tree in trees.items():
+            with running_target(options.tls, 1, tree) as target:
+                migrate(minio, target, bucket, tree=tree)
+                for number in range(LATE_FILES):
+                    put(minio, f"/{bucket}/late/{len(seconds)}-{number}", b"late")
+                run = migrate(minio, target, bucket, "--finish", tree=tree)
+            say(f"{name}, {bucket}, finish: {run.describe()}")
+            seconds.append(run.seconds)
+        if options.against and not is_locked:
+            say(f"Without locks, the pause is not longer: {verdict(seconds[0] <= seconds[1])}")
+        label = "yes" if is_locked else "no"
+        rows.append([f"{options.pause:,}", label, *(f"{each:.0f}" for each in seconds)])
+    head = ["Files", "Object lock", *(f"finish {name}, s" for name in trees)]
     return format_table(head, rows, labels=2)
 
 
@@ -240,27 +294,39 @@ def compare_memory(minio: Store, options: Namespace) -> str:
 def main() -> None:
     parser = make_parser(__doc__)
     parser.add_argument("--small", type=int, default=5000, help="the number of small files")
-    parser.add_argument("--large", type=int, default=8, help="the number of large files")
+    parser.add_argument("--large", type=int, default=32, help="the number of large files")
     parser.add_argument("--mib", type=int, default=64, help="the size of a large file")
-    parser.add_argument("--rounds", type=int, default=3, help="0 measures only the memory")
+    parser.add_argument("--rounds", type=int, default=3, help="0 leaves out rclone's comparison")
+    parser.add_argument("--drives", type=int, default=1, help="MinIO's drives in that comparison")
+    parser.add_argument(
+        "--pause", type=int, default=100_000, metavar="FILES", help="0 leaves out the finish"
+    )
+    parser.add_argument("--against", metavar="COMMIT", help="also time the finish of this commit")
     parser.add_argument(
         "--memory",
         type=int,
         nargs="*",
         default=[20_000, 200_000],
         metavar="FILES",
-        help="none measures only the time",
+        help="none leaves out the memory",
     )
     parser.add_argument("--tls", action="store_true", help="for the source and the nodes")
-    add_quick(parser, small=100, large=2, mib=8, rounds=1, memory=[50, 500])
+    add_quick(parser, small=100, large=2, mib=8, rounds=1, pause=100, memory=[50, 500])
     options = parser.parse_args()
     require_programs(["minio", "rclone"])
     compileall.compile_dir(ROOT / "dynamo", quiet=1)  # As an installation does.
-    with running_minio(options.tls) as minio:
-        if options.rounds:
+    if options.rounds:
+        with running_minio(options.tls, options.drives) as minio:
             text = f"{compare_tools(minio, options)}\n\n{describe_setup(['minio'])}"
-            publish(text, options.page, "migration")
-        if options.memory:
+        publish(text, options.page, "migration")
+    if options.pause:
+        with running_minio(options.tls, PAUSE_DRIVES) as minio, ExitStack() as stack:
+            trees = {"here": ROOT}
+            if options.against:
+                trees[f"at {options.against}"] = stack.enter_context(exported(options.against))
+            publish(compare_pauses(minio, options, trees), options.page, "migration_pause")
+    if options.memory:
+        with running_minio(options.tls, 1) as minio:
             publish(compare_memory(minio, options), options.page, "migration_memory")
 
 
