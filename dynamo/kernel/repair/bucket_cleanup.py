@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 import attrs
@@ -20,6 +20,7 @@ from dynamo.kernel.repair.stale_purges import StalePurgeGuard
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.storage.records import set_aside
+from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.hooks import RecordChange
 from dynamo.kernel.storage.records.purge import purge_bucket_records
 from dynamo.kernel.storage.records.record_store import RecordStore
@@ -87,7 +88,9 @@ class PurgedBucketCleaner(Task):
         self.records.hooks.append(self)
 
     def before_commit(self, txn: Transaction, changes: Sequence[tuple[RecordChange, bool]]) -> None:
-        """See `CommitHook`."""
+        """Forget the scans that an isolated write outdates, so that a restart repeats them."""
+        for bucket_id in self._select_changed_ids(change for change, _ in changes):
+            txn.delete("meta", SCANNED + bucket_id)
 
     def after_commit(self, changes: Sequence[RecordChange]) -> None:
         """Scan a retained bucket again once a hint has brought an isolated write.
@@ -95,12 +98,15 @@ class PurgedBucketCleaner(Task):
         At the purge, the file would be set aside long after the operator has restored its other
         replicas, and nothing would tell any more that a client has deleted it since.
         """
-        if retained := self.records.buckets.retained:
-            self._changed_ids.update(
-                bucket_id
-                for bucket_id, _, _, record in changes
-                if bucket_id in retained and has_isolated_write(record)
-            )
+        self._changed_ids |= self._select_changed_ids(changes)
+
+    def _select_changed_ids(self, changes: Iterable[RecordChange]) -> set[bytes]:
+        retained = self.records.buckets.retained
+        return {
+            bucket_id
+            for bucket_id, _, _, record in (changes if retained else ())
+            if bucket_id in retained and has_isolated_write(record)
+        }
 
     def failure_reason(self) -> str:
         return next((reason for _, reason in self._failures.values()), self.expiry.failure_reason)
@@ -173,10 +179,7 @@ class PurgedBucketCleaner(Task):
                 if self._scan_cursor is None or self._scan_cursor > failed_at:
                     self._failures.pop(bucket.bucket_id, None)
                 if cursor and self._scan_cursor is None and not bucket.is_purged:
-                    fact = SCANNED + bucket.bucket_id, b"%d" % bucket.generation
-                    await self.records.submit(
-                        lambda txn, _: write_fact(txn, *fact), frees_space=True
-                    )
+                    await self._record_scan(bucket)
                 return True
             except DynamoError as error:
                 reason = f"Files of the deleted bucket {bucket.name!r} cannot be moved: {error}"
@@ -188,6 +191,15 @@ class PurgedBucketCleaner(Task):
                     why=error,
                 )
         return self._postpone()
+
+    async def _record_scan(self, bucket: DeletedBucket) -> None:
+        """Spare a restart the scan, unless an isolated write may have arrived behind its cursor."""
+
+        def job(txn: Transaction, effects: CommitEffects) -> None:
+            if bucket.bucket_id not in self._changed_ids:
+                write_fact(txn, SCANNED + bucket.bucket_id, b"%d" % bucket.generation)
+
+        await self.records.submit(job, frees_space=True)
 
     def _postpone(self) -> bool:
         """Move the first generation to the back. Return True if another has yet to be tried."""

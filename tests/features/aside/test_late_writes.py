@@ -8,6 +8,7 @@ import json
 import pytest
 
 from dynamo.client.failure import EXIT_USAGE, EXIT_WARNING
+from dynamo.kernel.repair import isolated_files
 from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.shell import Cluster
@@ -51,6 +52,31 @@ class KeyedCluster(CommandedCluster):
         headers = [(b"Authorization", authorization.encode())] if authorization else []
         return self.request(request_bytes(*line.encode().split(), headers, body), at)
 
+    def replace_bucket_beside_late_writes(self, creator=ADMIN_AUTHORIZATION, query=""):
+        """Return the links to n4 and n5, which stay cut."""
+        ips = [host.machine.ip for host in self.world.hosts.values()]
+        links = list(self.world.network.links_both_ways(ips[:3], ips[3:]))
+        for link in links:
+            link.cut = True
+        self.run(15)
+        assert self.call(f"DELETE /v1/buckets/docs?recursive=true{query}").status < 300
+        created = self.call("PUT /v1/buckets/docs", b'{"public":"list"}', authorization=creator)
+        assert created.status == 201
+        self.run(3)
+        for name, body in FILES.items():
+            line = f"PUT /v1/buckets/docs/objects/{name}"
+            assert self.call(line, body, at="n4", authorization=self.owner).status < 300
+        return links
+
+    def reconnect(self, links):
+        for link in links:
+            self.world.network.open(link)
+        self.run(45)
+
+    def count_set_aside(self):
+        pages = (self.call("GET /v1/aside", at=host).body for host in self.world.names)
+        return [json.loads(page)["count"] for page in pages]
+
     def list_public(self):
         paths = {key: f"GET /v1/buckets/docs/objects/{key}" for key in FILES}
         return [k for k, path in paths.items() if self.call(path, authorization="").status != 404]
@@ -60,21 +86,7 @@ class KeyedCluster(CommandedCluster):
 def test_late_writes_become_public_only_after_the_operator_is_told(query):
     cluster = KeyedCluster()
     other_id, other = cluster.make_key("other")
-    ips = [host.machine.ip for host in cluster.world.hosts.values()]
-    links = list(cluster.world.network.links_both_ways(ips[:3], ips[3:]))
-    for link in links:
-        link.cut = True
-    cluster.run(15)
-    assert cluster.call(f"DELETE /v1/buckets/docs?recursive=true{query}").status < 300
-    created = cluster.call("PUT /v1/buckets/docs", b'{"public":"list"}', authorization=other)
-    assert created.status == 201
-    cluster.run(3)
-    for name, body in FILES.items():
-        line = f"PUT /v1/buckets/docs/objects/{name}"
-        assert cluster.call(line, body, at="n4", authorization=cluster.owner).status < 300
-    for link in links:
-        cluster.world.network.open(link)
-    cluster.run(45)
+    cluster.reconnect(cluster.replace_bucket_beside_late_writes(other, query))
     assert cluster.list_public() == []
 
     status = cluster.dynamo("status")
@@ -98,6 +110,27 @@ def test_late_writes_become_public_only_after_the_operator_is_told(query):
         assert cluster.dynamo("bucket purge docs --yes").exit_code == 0, cluster.transcript
         cluster.run(45)
         assert "set aside" not in cluster.dynamo("status").output
+
+
+def test_a_restart_repeats_the_scan_that_a_hint_has_outdated(monkeypatch):
+    monkeypatch.setattr(isolated_files, "KEYS_AT_ONCE", 1)  # Only a long scan is recorded.
+    cluster = KeyedCluster()
+    for name in FILES:
+        line = f"PUT /v1/buckets/docs/objects/old-{name}"
+        assert cluster.call(line, b"old", authorization=cluster.owner).status < 300
+    links = cluster.replace_bucket_beside_late_writes()
+    for host in cluster.world.names[:3]:
+        assert cluster.call("POST /v1/background/reaper/pause", at=host).status < 300
+    cluster.reconnect(links)
+    for host in cluster.world.names[:3]:
+        cluster.kill(host)
+        cluster.start(host)
+        assert cluster.call("POST /v1/background/reaper/resume", at=host).status < 300
+    cluster.run(10)
+    counts = cluster.count_set_aside()
+    assert cluster.dynamo("bucket purge docs --yes").exit_code == 0, cluster.transcript
+    cluster.run(10)
+    assert cluster.count_set_aside() == counts
 
 
 class CodedCluster(RebuildScenarioCluster, CommandedCluster):
