@@ -35,6 +35,11 @@ _AWAITS_CLUSTER = (
     "that has the data. To create a new, empty cluster instead, set cluster.join_only to false on "
     "one node, and restart it."
 )
+_AWAITS_PEERS = (
+    "{name} is empty, and its seeds lead only to itself, so it waits for a node that it has met "
+    "before: {hosts}. Start one, or correct cluster.seeds. Only if no other node has data, empty "
+    "cluster.seeds instead, and restart {name}."
+)
 
 
 @attrs.frozen
@@ -120,7 +125,12 @@ class FoundingGuard:
                 "data, take it off cluster.seeds instead, and restart the nodes that list it: "
                 f"{listers}."
             )
+        elif not (self._has_seeds or self._swim.joined) and (hosts := self._list_other_hosts()):
+            sentences.append(_AWAITS_PEERS.format(name=name, hosts=format_names(hosts)))
         return " ".join(sentences)
+
+    def _list_other_hosts(self) -> set[str]:
+        return set(map(host_of, self._peers.by_name)) - {host_of(self._peers.name)}
 
     def _find_silent_seeds(self) -> dict[SilentSeed, set[str]]:
         """Return the seeds for which this node waits, each with the hosts that list it."""

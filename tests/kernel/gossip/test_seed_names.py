@@ -116,6 +116,10 @@ def test_a_node_that_has_waited_founds_no_cluster_when_dns_lists_it_alone(dns: l
     node = cluster.start("n1", cluster=SEEDS)
     cluster.pass_time(30)
     assert not node.view.layout.version
+    reason = node.view.not_joined_reason()
+    assert ("has met before: n2." in reason, "empty cluster.seeds" in reason) == (True, True)
+    node = cluster.start("n1")
+    cluster.until(lambda: node.view.joined, "the advice works", 5)
 
 
 def test_nodes_that_were_alone_in_dns_merge_when_it_changes(dns: list[str]) -> None:
