@@ -58,6 +58,7 @@ class SeedBatchReport:
             self.crashes[outcome.seed] = outcome.message
             return
         self.tally.exercised.update(outcome.tally.exercised)
+        self.tally.skipped.update(outcome.tally.skipped)
         self.tally.violations += outcome.tally.violations
         self.fault_counts.update(outcome.faults)
         self.excused.update(outcome.excused)
@@ -170,6 +171,8 @@ def _format_counts(tally: InvariantTally, flag: str) -> Iterable[str]:
     violation_counts = Counter(violation.invariant for violation in tally.violations)
     for name in dict.fromkeys((*_invariant_names(flag), *violation_counts)):
         yield f"{name} exercised={tally.exercised[name]} violated={violation_counts[name]}"
+    for (name, reason), count in sorted(tally.skipped.items()):
+        yield f"skipped {name}, {reason}: {count}"
 
 
 def _invariant_names(flag: str) -> tuple[str, ...]:

@@ -136,6 +136,7 @@ def outcome(seed: int, *, broken: bool = False, faults: Sequence[str] = ()) -> O
     tally = InvariantTally()
     for name in INVARIANTS:
         tally.record_pass(name, 2)
+    tally.record_skip("I9", "disk fault")
     if broken:
         tally.record_violation("I1", 12.5, "w7 of plain/k is nowhere")
     return Outcome(
@@ -164,6 +165,7 @@ def test_a_report_names_each_failing_seed_with_the_command_that_repeats_it() -> 
     assert "I2 exercised=4 violated=0" in lines
     assert "fault kill injected=2" in lines
     assert "excused, sent twice: 2" in lines
+    assert "skipped I9, disk fault: 2" in lines
     at = lines.index("seed 9 violates I1")
     assert lines[at + 1] == "  I1 (No lost writes) at 12.500 s: w7 of plain/k is nowhere"
     assert lines[at + 2] == "  python -m dynamo.sim --seed 9 --replication --trace"

@@ -22,7 +22,9 @@ from dynamo.ops.problems.rules.snapshot import Subject
 from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.combined import overwrites, remedies, sizes, tolerance_check
 from dynamo.sim.combined.advice import Advice
+from dynamo.sim.combined.durability import REPLICATION_S
 from dynamo.sim.combined.ledger import WRITE_META, ClientFile, Excuse, Write
+from dynamo.sim.combined.loss_reports import list_corrupt_deletes
 from dynamo.sim.combined.plan import CHUNK_BYTES, DAY_S
 from dynamo.sim.combined.run import CombinedRun, make_settings
 from dynamo.sim.oracle.erasure_coding import ErasureCodingChecker
@@ -134,6 +136,13 @@ class ManualRun(CombinedRun):
         description = self._operator.describe_unfreed()
         self.drive.bytes_max = None
         return str(write) in description
+
+    def count_skips(self, invariant: str) -> dict[str, int]:
+        return {why: n for (name, why), n in self._tally.skipped.items() if name == invariant}
+
+    def check_report(self, *earlier_steps: str) -> None:
+        self._step_counts.update(earlier_steps)
+        self._check_report()
 
     def list_violations(self) -> list[str]:
         return [violation.invariant for violation in self._tally.violations]
@@ -425,9 +434,41 @@ def test_a_repaired_row_excuses_only_its_own_chunks_and_only_until_a_restart():
     assert manual.leak_chunk(other) is None
     assert manual.leak_chunk(damaged) is Excuse.CORRUPT_ROW
     assert (manual.awaits_freeing(other), manual.awaits_freeing(damaged)) == (True, False)
+    assert manual.count_skips("I28") == {"corrupt row": 2}
     manual.cluster.kill("n1")
     manual.world.run_for(2)
     assert manual.leak_chunk(damaged) is None
+
+
+@pytest.mark.parametrize("n", [1, 2])
+def test_the_operator_repeats_a_delete_only_if_its_last_tombstone_is_corrupt(monkeypatch, n):
+    monkeypatch.setattr(remedies, "STUCK_S", 0.0)
+    manual = ManualRun(3, attrs.evolve(PLAIN, n=n))
+    (drive, *_) = manual.checks.read_drives()
+    write = next(w for w in manual.ledger.writes("stored") if w.number in drive.writes)
+    for host in manual.world.names:
+        manual.cluster.request(host, "POST", "/v1/background/tombstones/pause")
+    manual.delete(write)
+    key = write.file.key.encode()
+    assert manual.drive.flip_record_bit(Random(1), lambda table, row, value: row.endswith(key))
+    assert list_corrupt_deletes(manual.ledger, manual.checks) == [write] * (n == 1)
+    manual.scrub()
+    assert manual.await_health()
+    assert manual.list_violations() == []
+
+
+def test_each_write_and_report_that_the_check_of_redundancy_skips_is_counted():
+    manual = ManualRun(3)
+    manual.world.run_for(REPLICATION_S)
+    manual.check_report()
+    assert manual.count_skips("I27") == {}
+    lost, replaced, successor, *_ = manual.ledger.writes("stored")
+    lost.loss_excuse = Excuse.LAST_COPY_LOST
+    replaced.successor = successor
+    manual.check_report()
+    assert manual.count_skips("I27") == {"last copy lost": 1, "perhaps replaced or moved": 1}
+    manual.check_report("kill")
+    assert manual.count_skips("I27")["report after an unannounced fault"] == 1
 
 
 @pytest.mark.parametrize(

@@ -88,6 +88,9 @@ class DurabilityChecker:
         else:
             self._tally.record_pass(invariant)
 
+    def record_skip(self, invariant: str, reason: str) -> None:
+        self._tally.record_skip(invariant, reason)
+
     def judge(
         self,
         invariant: str,
@@ -390,10 +393,10 @@ class DurabilityChecker:
         corrupt_keys = {key.decode() for drive in drives_before for key in drive.corrupt_keys}
         for write in self._ledger.writes("stored"):
             bucket = buckets.get(write.file.bucket.name)
-            is_known = write.loss_excuse in (None, Excuse.LAST_COPY_CORRUPT) and not (
-                write.successor or write.moved_to or write.file.key in corrupt_keys
-            )
-            if write.stored_at > started_at - REPLICATION_S or bucket is None or not is_known:
+            if write.stored_at > started_at - REPLICATION_S or bucket is None:
+                continue
+            if reason := _find_uncertainty(write, corrupt_keys):
+                self.record_skip("I27", reason)
                 continue
             grade = report["by_partition"][
                 ring.partition(bucket.bucket_id, write.file.key.encode())
@@ -417,3 +420,12 @@ class DurabilityChecker:
     def _read_apparent_contents(self) -> list[DriveContents]:
         drives = self._cluster.drives
         return self.inspector.apparent_contents({n: drives[n] for n in self._world.running()})
+
+
+def _find_uncertainty(write: Write, corrupt_keys: Collection[str]) -> str:
+    """Return why no report can be held to the copies of a write, or ""."""
+    if write.loss_excuse and write.loss_excuse is not Excuse.LAST_COPY_CORRUPT:
+        return write.loss_excuse.label
+    if write.successor or write.moved_to:
+        return "perhaps replaced or moved"
+    return Excuse.CORRUPT_ROW.label if write.file.key in corrupt_keys else ""

@@ -37,6 +37,19 @@ def list_recordless_writes(ledger: Ledger, checks: DurabilityChecker) -> list[Wr
     ]
 
 
+def list_corrupt_deletes(ledger: Ledger, checks: DurabilityChecker) -> list[Write]:
+    """Return the last writes of deleted files whose only tombstones are corrupt."""
+    drives = checks.read_drives()
+    return [
+        write
+        for write in ledger.writes("removed")
+        if any(write.file.key.encode() in drive.corrupt_keys for drive in drives)
+        and write is write.file.writes[-1]
+        and all(other.state == "removed" for other in write.file.writes)
+        and not checks.inspector.has_removal(write.number, drives)
+    ]
+
+
 class ExcusedLosses:
     """The writes whose loss a cluster may report for good, at one moment."""
 

@@ -42,6 +42,7 @@ from dynamo.sim.combined.ledger import (
 )
 from dynamo.sim.combined.loss_reports import (
     ExcusedLosses,
+    list_corrupt_deletes,
     list_damaged_writes,
     list_recordless_writes,
 )
@@ -372,7 +373,7 @@ class SimulatedOperator:
             yield from ((host_of(name), task) for task in runner.paused)
 
     def _list_lost_files(self, advice: Advice) -> Iterator[Fix]:
-        for list_writes in (list_damaged_writes, list_recordless_writes):
+        for list_writes in (list_damaged_writes, list_recordless_writes, list_corrupt_deletes):
             for write in list_writes(self.ledger, self.checks):
                 is_named = advice.reports_loss(write.file) or advice.names(write.file.key)
                 yield Fix(f"delete {write}", is_named, partial(self._discard, write))
@@ -489,32 +490,45 @@ class SimulatedOperator:
         inspector = self.checks.inspector
         drives = {name: self.cluster.drives[name] for name in self._list_full_members()}
         for drive in inspector.written_contents(drives):
-            if descriptions := [
-                str(write)
-                for write in self.ledger.writes("removed")
+            descriptions = []
+            for write in self.ledger.writes("removed"):
                 # An overwritten one stays until there is room for its replacement.
-                if (write.version_id or write.file.writes[-1].state == "removed")
-                and not write.return_excuse
-                and inspector.list_own_chunks(write.number, drive)
-                and self._may_free(write, drive)
-            ]:
+                is_deleted = write.version_id or write.file.writes[-1].state == "removed"
+                if not (is_deleted and inspector.list_own_chunks(write.number, drive)):
+                    continue
+                if reason := self._explain_unfreed(write, drive):
+                    self.checks.record_skip("I28", reason)
+                else:
+                    descriptions.append(str(write))
+            if descriptions:
                 return f"{drive.member} is full, and keeps the deleted {', '.join(descriptions)}."
         return ""
 
-    def _may_free(self, write: Write, drive: DriveContents) -> bool:
-        """Return False if a drive has no evidence on which to delete a removed write's chunks."""
+    def _explain_unfreed(self, write: Write, drive: DriveContents) -> str:
+        """Return why a drive has no evidence on which to delete a removed write's chunks, or ""."""
+        if write.return_excuse:
+            return write.return_excuse.label
         if write.number in drive.set_aside:
-            return False  # Only the operator discards it.
+            return "set aside"  # Only the operator discards it.
         if write.number not in drive.writes:
-            pins = self.cluster.world.node(drive.member).kernel.storage.records.pins
-            if self._is_receiving_copy(write, drive) or self._had_corrupt_row(write, drive):
-                return False
-            return not (drive.corrupt_keys or pins.evicted)  # Either may need any chunk.
+            return self._explain_stray_chunks(write, drive)
         if self._is_kept_for_lost_members(write, drive):
-            return False  # It gets no later delete, and keeps its hints until the change ends.
+            # It gets no later delete, and keeps its hints until the change ends.
+            return "hint for a lost member"
         layout = self.cluster.layout
         ring_drives = [other for other in self.checks.read_drives() if layout.in_ring(other.member)]
-        return self.checks.inspector.has_removal(write.number, ring_drives)
+        has_removal = self.checks.inspector.has_removal(write.number, ring_drives)
+        return "" if has_removal else "delete outside the ring"
+
+    def _explain_stray_chunks(self, write: Write, drive: DriveContents) -> str:
+        """Return why a drive keeps the chunks of a write without its record, or ""."""
+        if self._is_receiving_copy(write, drive):
+            return "chunks of a copy"
+        pins = self.cluster.world.node(drive.member).kernel.storage.records.pins
+        # A corrupt row may need any chunk, and so may an upload whose pins were evicted.
+        if drive.corrupt_keys or self._had_corrupt_row(write, drive):
+            return Excuse.CORRUPT_ROW.label
+        return "evicted pins" if pins.evicted else ""
 
     def _had_corrupt_row(self, write: Write, drive: DriveContents) -> bool:
         """Return True if a write's chunks belong to a repaired row, and so stay until a restart."""

@@ -245,9 +245,11 @@ class CombinedRun:
         world.run_for(max(deadline - world.elapsed(), 0.0))
 
     def _check_report(self) -> None:
-        if "single_writes" not in self._plan.features and ANNOUNCED_KINDS.issuperset(
-            self._step_counts
-        ):
+        if "single_writes" in self._plan.features:
+            self._checks.record_skip("I27", "report beside single writes")
+        elif not ANNOUNCED_KINDS.issuperset(self._step_counts):
+            self._checks.record_skip("I27", "report after an unannounced fault")
+        else:
             self._checks.check_redundancy_report(self._cluster.pick_active_host())
 
     def _probe_purged_write(self) -> None:
@@ -255,7 +257,10 @@ class CombinedRun:
         checks = self._checks
         writes = [write for write in checks.purged_writes if not write.return_excuse]
         is_connected = self._step_counts.keys().isdisjoint(faults.KINDS)
-        if not (writes and is_connected and len(checks.damaged_hosts) == 1):
+        if not writes:
+            return
+        if not is_connected or len(checks.damaged_hosts) != 1:
+            checks.record_skip("I3", "probe after a second fault")
             return
         write = self._rng.choice(writes)
         machines = [name for name, host in self._world.hosts.items() if host.node]

@@ -64,10 +64,9 @@ class AvailabilityChecker:
         elapsed_s = outcome.ended_at - outcome.started_at
         if outcome.transport_error != "timeout" and outcome.status not in (500, 503):
             self.live_checks.record_pass("I15")
-        elif not (
-            self._timed_out_early(outcome.coordinator, elapsed_s)
-            or self.live_checks.registry.losses.excuse("disk lost", self.may_meet_loss(outcome))
-        ):
+        elif self._timed_out_early(outcome.coordinator, elapsed_s):
+            self.live_checks.tally.record_skip("I15", "timeout before failure detection")
+        elif not self.live_checks.registry.losses.excuse("disk lost", self.may_meet_loss(outcome)):
             self.live_checks.record_violation(
                 "I15",
                 f"{outcome.kind} of {outcome.target[:60]} through {outcome.coordinator}, "

@@ -80,6 +80,8 @@ class ErasureCodingChecker(FinalCheckerBase):
             self.record_pass("I25", sum(map(len, places.values())))
             for content in filter(places.get, places):
                 self.registry.losses.excuse("disk lost", self.is_orphan(content))
+            for _ in self.registry.fragment_checks.revived_bodies:
+                self.live_checks.tally.record_skip("I25", "put back")
 
     def is_orphan(self, content: RowContent) -> bool:
         """Return True if it is reported, and a lost disk or member may have had the evidence."""

@@ -87,6 +87,7 @@ class MerkleTreeChecker:
             if pair in self._reported_pairs or first.has_same_versions(second):
                 continue
             if any(self._is_damaged(name, row) or name not in merkle_indexes for name in names):
+                self.rings.live_checks.tally.record_skip("I6", "impaired tree")
                 registry.touched_rows[row] = None  # Retry at the next check.
                 continue
             self._differing_records[pair] = (first, second)

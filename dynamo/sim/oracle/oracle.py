@@ -200,15 +200,15 @@ class Oracle:
 
         No other fault may be active. Advances virtual time.
         """
-        if self.rings.unsteady_reason():
-            return
-        if self.world.run_until(
+        if not self.rings.unsteady_reason() and self.world.run_until(
             lambda: self._nodes.is_recovered(isolated_nodes), POLL_S, LIVENESS_TIMEOUT_S
         ):
             rows = dict.fromkeys(
                 row for mirror in self.registry.mirrors.values() for row in mirror.records
             )
             PendingHintChecker(self._idle_checks).check_reachable(list(rows), isolated_nodes)
+        else:
+            self.live_checks.tally.record_skip("I1", "partition of an unsettled cluster")
 
     def settle(
         self,
@@ -233,10 +233,14 @@ class Oracle:
             hint_checks.check_readable(
                 rows if self.checks_read_repair else hint_checks.hinted_rows(rows)
             )
+        else:
+            self.live_checks.tally.record_skip("I1", "pending hints in an unsettled cluster")
         release_disks()
         if self.checks_read_repair:
             if self._nodes.is_recovered() and not self.rings.unsteady_reason():
                 repair_checks.check_repaired(self._update_diverged_rows())
+            else:
+                self.live_checks.tally.record_skip("I6", "read repair in an unsettled cluster")
             repair_checks.resume()
         self._await(self.check_converged)
         self._await_erasure_coding()

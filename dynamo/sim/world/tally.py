@@ -24,9 +24,16 @@ class InvariantTally:
 
     violations: list[Violation] = attrs.field(factory=list)
 
+    skipped: Counter[tuple[str, str]] = attrs.field(factory=Counter)
+    """Number of checks whose premise did not hold, by invariant and reason."""
+
     def record_pass(self, invariant: str, times: int = 1) -> None:
         """Count passed checks of an invariant."""
         self.exercised[invariant] += times
+
+    def record_skip(self, invariant: str, reason: str) -> None:
+        """Count a check that was left out."""
+        self.skipped[invariant, reason] += 1
 
     def record_violation(self, invariant: str, at: float, message: str) -> None:
         """Record a violation. `at` is in virtual seconds since the start of the run."""
