@@ -143,3 +143,8 @@ def test_an_import_names_a_user_that_may_work_despite_a_disabled_group(store: Sc
     result = run_import(store, export)
     assert (result.exit_code, "ann" in stored(store)) == (1, False)
     assert "`mc admin group rm ALIAS team ann`" in result.stderr
+
+
+def test_an_empty_session_policy_is_reported() -> None:
+    _, found = list_keys(export_of(READ, job={"sessionPolicy": document()}), ())
+    assert ("is empty" in found.problems[0], list(found.policies)) == (True, ["import-refused"])

@@ -153,6 +153,8 @@ def _read_account(
         )
     if "sessionPolicy" not in account:
         key.assign_deny_all_policy("The export does not say whether a session policy limits it.")
+    elif key.session_policy and not session.get("Statement"):
+        key.assign_deny_all_policy("Its session policy is empty, which only a newer MinIO ignores.")
     _apply_status(key, "it", account)
     return key
 

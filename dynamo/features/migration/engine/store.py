@@ -278,8 +278,8 @@ def _read_export(client: SourceClient) -> Mapping[str, Json] | None:
         if "empty action" not in str(error):
             raise
         raise Failure(
-            "MinIO cannot export its users while a policy has NotAction. Find it with `mc admin "
-            "policy ls` and `mc admin policy info`, list its actions under Action instead, and run "
-            "the command again.",
+            "MinIO cannot export its users while a policy has NotAction. It is the one for which "
+            "`mc admin policy info ALIAS NAME` fails. Replace it with one that lists its actions, "
+            "by `mc admin policy create ALIAS NAME FILE`, and run the command again.",
             ends_all=True,
         ) from None
