@@ -193,7 +193,8 @@ class BucketMigrations:
         changes = _follow_source(converter, bucket.properties, state, request.settings, True)
         if losses := [loss for loss in converter.losses if loss not in request.accepted_losses]:
             raise OperationRefused("settings_changed", f"{losses[0]} Run the command again.")
-        changes |= _list_ending_changes(bucket.properties, str(changes.get(BLOCK) or ""))
+        source_block = str(changes.get(BLOCK) or "")
+        changes |= _list_ending_changes(bucket.properties, source_block)
         check_configuration_size(write_settings(bucket, changes, bucket.revision + 1).properties)
         await remove_all_uploads(self.coordinator, bucket.name)
         # The record comes first, so that no bucket is ever finished without one.
@@ -210,7 +211,7 @@ class BucketMigrations:
             if not has_proposed or state_of(properties):
                 require_writer(replace(bucket, properties=properties), request.run_id)
             has_proposed = True
-            return changes
+            return changes | _list_ending_changes(properties, source_block)
 
         await buckets.change_settings(bucket.name, edit)
 
