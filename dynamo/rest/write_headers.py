@@ -218,6 +218,10 @@ def decode_stored_header(value: bytes) -> str:
         raise BadRequest("bad_header", "A header to be stored is not valid UTF-8.") from None
 
 
+def is_user_meta_name(name: bytes) -> bool:
+    return not _FORBIDDEN_NAME_CHARS.search(name)
+
+
 def read_meta(
     fields: Mapping[bytes, bytes], prefix: bytes, decode: Callable[[bytes], str]
 ) -> tuple[dict[str, str], int]:
@@ -229,7 +233,7 @@ def read_meta(
     user_bytes = 0
     for name, value in fields.items():
         if name.startswith(prefix):
-            if _FORBIDDEN_NAME_CHARS.search(name):  # Possible in forms and presigned URLs.
+            if not is_user_meta_name(name):  # Possible in forms and presigned URLs.
                 raise BadRequest(
                     "bad_header", "A metadata name contains a colon or a control character."
                 )

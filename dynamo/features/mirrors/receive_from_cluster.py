@@ -21,6 +21,7 @@ from dynamo.features.encryption.service import (
 from dynamo.features.mirrors.rules.configuration import mirrors_of
 from dynamo.features.mirrors.rules.offer_checks import bad_offer, check_offer, required_s3_actions
 from dynamo.features.mirrors.rules.offers import (
+    LOCAL_META,
     Greeting,
     Offer,
     Offers,
@@ -212,7 +213,7 @@ class OfferReceiver:
 
     async def _replace_version(self, local: Version | None, offer: Offer, body: _Content) -> None:
         stamp = choose_stamp(local, offer)
-        meta = dict(offer.meta)
+        meta = {name: text for name, text in offer.meta.items() if name not in LOCAL_META}
         meta.pop(RESTORED, None)  # The content is stored again, so it counts towards the quota.
         sender = decode_author(self.access.author()) or Author(MIRROR)
         # Ignore the claimed author.

@@ -30,7 +30,6 @@ from dynamo.features.webhooks.rules.notification import (
     EXPIRIES,
     MADE_BY,
     RULES_MAX,
-    UPLOADED,
     EventRule,
     Notification,
     WebhookStart,
@@ -38,6 +37,7 @@ from dynamo.features.webhooks.rules.notification import (
 )
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.bucket import BucketProperties
+from dynamo.kernel.model.formats.metadata import UPLOADED_META
 from dynamo.kernel.model.names import KEY_BYTES_MAX
 from dynamo.kernel.model.record import Version
 from dynamo.text.bucket_kinds import advise_conversion
@@ -104,7 +104,7 @@ class NotificationOperations:
             return {}
         # Store the operation in the metadata, since the feed cannot otherwise tell it from a PUT.
         meta = {MADE_BY: "Copy" if call.method == "PUT" else "Post"}
-        return meta if replaced is None else {UPLOADED: encode_upload_event(replaced), **meta}
+        return meta if replaced is None else {UPLOADED_META: encode_upload_event(replaced), **meta}
 
 
 def read_event_rules(root: ElementTree.Element, new_id: Callable[[], str]) -> list[EventRule]:

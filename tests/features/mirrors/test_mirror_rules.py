@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from random import Random
+from string import digits
+from urllib.parse import urlencode
 
 import pytest
 from msgspec.structs import replace
@@ -19,8 +21,11 @@ from dynamo.features.mirrors.rules.offers import (
     make_offer,
 )
 from dynamo.features.mirrors.rules.version_plan import FOREIGN, MARKER, plan_versions
+from dynamo.features.tags.rules import encode_tags
 from dynamo.kernel.model.documents import Document, join_documents, text_of
 from dynamo.kernel.model.record import make_draft
+
+LONGEST_TAGS = encode_tags((digit + "名" * 127, "値" * 256) for digit in digits)
 
 
 def take(held, offer, sender, now):
@@ -112,6 +117,11 @@ def test_sender_can_retract_a_version_only_explicitly():
         {"meta": {"a\r\nb": ""}},
         {"meta": {"a\nb": ""}},
         {"meta": {":server": ""}},
+        {"meta": {"a:b": ""}},
+        {"meta": {"a": "x" * 40_000}},
+        {"meta": {"::checksum-crc32": "<>"}},
+        {"meta": {"::checksum-\r": "AAAA"}},
+        {"meta": {"::history": "1" * 5000}},
         {"meta": {"::content-key": "cluster AAAA"}},
         {"meta": {"::parts": "1 1"}},
         {"meta": {"::parts": "1 1"}, "body": None, "content_id": "x", "part_list": b"\xc1"},
@@ -127,6 +137,27 @@ def test_invalid_offer_is_rejected(wrong):
     check_offer(good, 1000)
     with pytest.raises(CallersFault):
         check_offer(replace(good, **wrong), 1000)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"meta": {"::an-entry-of-a-later-feature": "a/b=c:d\te"}},
+        {"meta": {"::origin": "3sL4kqtJlcpXroDTDmJ.rmSpXd3dIbrHY+MTRCxf3vj/VBH40Nr8X8gdRQBpUMLUo"}},
+        {"meta": {"caf\xe9 (1)": "x"}},
+        {"etag": "0x8D4BCC2E4835CD0"},
+        {"notes": (Document("tags", 0, urlencode({"aws:origin": "a&b"})),)},
+        {"notes": (Document("tags", 0, LONGEST_TAGS),)},
+    ],
+)
+def test_what_a_client_or_a_migration_can_store_is_accepted(fields):
+    check_offer(Offer(key="file", version_id="null", stamp=1, size=1, body=b"x", **fields), 1000)
+
+
+def test_an_offer_leaves_out_what_concerns_only_the_request():
+    meta = {"::upload-headers": "x-amz-acl=private", "::uploaded": "ObjectCreated:Put 1", "a": "b"}
+    version = make_draft(write=b"", size=0, etag="", stamp=1, meta=meta)
+    assert make_offer("file", "null", version).meta == {"a": "b"}
 
 
 def carry_out(here, there, **options):

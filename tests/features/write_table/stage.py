@@ -55,8 +55,9 @@ def require_success(answer):
 class Rows:
     """All rows take each step together, so that a column waits only once for background work."""
 
-    def __init__(self, site, kind, size=16):
+    def __init__(self, site, kind, size=16, prepare_bucket=lambda site, name: None):
         self.bucket = site.add_bucket(kind)
+        prepare_bucket(site, self.bucket.name)
         self.other_client = Rest(site, self.bucket.name, APP)
         self.has_versions = kind in ("versioned", "sloppy versioned", "locked")
         self.is_sloppy = kind in SLOPPY_KINDS

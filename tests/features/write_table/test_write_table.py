@@ -11,7 +11,6 @@ from datetime import datetime
 import pytest
 
 from dynamo.errors import NotReady
-from dynamo.features.backup.rules import cipher
 from dynamo.features.migration.rules.state import MigrationState, SourceIdentity
 from dynamo.features.mirrors import replicator
 from dynamo.features.s3.multipart import stored_parts
@@ -32,14 +31,6 @@ DAY_S = 10
 CHUNK_BYTES = 1000
 MAIN_KINDS = ("siblings", "latest", "versioned")
 S3_KINDS = ("latest", "versioned", "suspended")
-
-
-@pytest.fixture
-def backup_folder(tmp_path, monkeypatch):
-    monkeypatch.setenv("DYNAMO_BACKUP_PASSPHRASE", "open sesame")
-    monkeypatch.setattr(cipher, "SCRYPT_COST", 4)
-    monkeypatch.setattr("os.fsync", lambda handle: None)
-    return tmp_path / "backup"
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from urllib.parse import urlencode
@@ -18,7 +17,7 @@ from dynamo.features.s3_client.responses import unquote_etag
 from dynamo.features.tags.rules import TAGS, decode_tags
 from dynamo.kernel.model.documents import Documents, text_of
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
-from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX
+from dynamo.kernel.model.formats.metadata import ETAG, HTTP_HEADER_PREFIX
 from dynamo.kernel.model.formats.versions import NULL
 
 Headers = Mapping[str, str]
@@ -35,7 +34,6 @@ _STORED_HEADERS = (
 )
 _REDUCED = "REDUCED_REDUNDANCY"
 _EPOCH = datetime.fromtimestamp(0, UTC)
-_ETAG = re.compile(r"[\w-]{1,80}", re.ASCII)
 
 
 class SourceEntry(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -95,7 +93,7 @@ def read_date_ms(text: str) -> int:
 def normalize_etag(text: str) -> str:
     """Return an ETag without quotes. One that cannot be stored becomes a placeholder."""
     etag = unquote_etag(text)
-    return etag if _ETAG.fullmatch(etag) else "0-1"
+    return etag if ETAG.fullmatch(etag) else "0-1"
 
 
 def read_attributes(headers: Headers, tags: Iterable[tuple[str, str]]) -> Attributes:

@@ -1,40 +1,55 @@
-"""Validates incoming replicated versions. The sender is a client, not a trusted member."""
+"""Validates incoming replicated versions. The sender is a client, not a trusted member.
+
+A refusal is final, so nothing that a store can write may be refused. Metadata is therefore opaque,
+except for the entries that this store parses.
+"""
 
 from __future__ import annotations
 
 import re
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, urlencode
 
 import msgspec
 
 from dynamo.errors import BadRequest
 from dynamo.features.access.rules.signature_v4 import CLOCK_SKEW_S_MAX
 from dynamo.features.mirrors.rules.offers import BODY_BYTES_MAX, Offer
-from dynamo.features.tags.rules import TAGS, encode_tags
+from dynamo.features.tags.rules import TAGS
+from dynamo.features.versioning.rules.history import HISTORY
 from dynamo.kernel.model.documents import Document, join_documents
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION, min_attribute_stamp
+from dynamo.kernel.model.formats.metadata import (
+    CHECKSUM_META_PREFIX,
+    ETAG,
+    HTTP_HEADER_PREFIX,
+    KEY_META,
+    SYSTEM_META_PREFIX,
+)
 from dynamo.kernel.model.formats.parts import PARTS_META, decode_parts
+from dynamo.kernel.model.formats.upload_names import UPLOAD_META
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, is_version_id, stamp_of
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.names import check_key
+from dynamo.rest.write_headers import STORED_HEADERS, is_user_meta_name
 
 HEADERS_BYTES_MAX = 32 * 1024
 """Maximum metadata size of a replicated file, above the limit of every client API."""
 
 PIECES_MAX = 10_000
 
-_ETAG = re.compile(r"[0-9a-f]{0,64}(-[0-9]{1,5})?")
+TAGS_BYTES_MAX = 64 * 1024
+"""Maximum size of the encoded tags, above that of the longest valid ones."""
+
 _BASE64 = "[A-Za-z0-9+/]{4,200}={0,2}"
-_META = re.compile(
-    r"[!#-'*+.^_`|~0-9A-Za-z-]*\n.*"
-    r"|:(cache-control|expires|content-(disposition|encoding|language))\n.*"
-    rf"|::checksum-[a-z0-9]{{3,12}}\n{_BASE64}(-[0-9]{{1,5}})?"
-    rf"|::content-key\ncustomer {_BASE64}"
-    r"|::parts\n[0-9]{1,5} [0-9]{1,7}"
-    r"|::(?!checksum-|content-key|parts)[a-z-]{1,30}\n[\w -]{0,100}",
-    re.DOTALL,
-)
-"""Matches a valid metadata name and value, separated by a line feed."""
+_CHECKSUM = re.compile(f"{_BASE64}(-[0-9]{{1,5}})?")
+_SHORT_TEXT = re.compile(r"[^\x00-\x1f]{0,100}")
+_PARSED_META = {
+    KEY_META: re.compile(f"customer {_BASE64}"),
+    PARTS_META: re.compile("[0-9]{1,5} [0-9]{1,7}"),
+    HISTORY: _SHORT_TEXT,
+    UPLOAD_META: _SHORT_TEXT,
+}
+"""The system entries whose readers rely on a format or a length."""
 
 _LOCKS = {
     RETENTION: re.compile(r"((GOVERNANCE|COMPLIANCE) [0-9]{1,15})?"),
@@ -53,7 +68,7 @@ _KEY_BYTES = (0, 32)
 def check_offer(offer: Offer, now_ms: int) -> None:
     """Raise `BadRequest` unless the offer describes a version that a cluster could have created."""
     check_key(offer.key)
-    if not is_version_id(offer.version_id) or not _ETAG.fullmatch(offer.etag):
+    if not is_version_id(offer.version_id) or not ETAG.fullmatch(offer.etag or "0"):
         raise bad_offer("The id or the ETag of the version is not valid.")
     max_stamp = (now_ms + CLOCK_SKEW_S_MAX * 1000) << LOGICAL_BITS
     if max(offer.stamp, 0 if offer.version_id == NULL else stamp_of(offer.version_id)) > max_stamp:
@@ -62,10 +77,12 @@ def check_offer(offer: Offer, now_ms: int) -> None:
         )
     if offer.stamp < (not offer.is_deleted):
         raise bad_offer("The version has no timestamp.")
-    headers = [f"{name}\n{value}" for name, value in offer.meta.items()]
-    is_valid = all(map(_META.fullmatch, headers)) and "\n" not in "".join(offer.meta)
-    if not is_valid or len(offer.content_type) + sum(map(len, headers)) > HEADERS_BYTES_MAX:
-        raise bad_offer("The metadata of the file is not valid.")
+    for name, value in offer.meta.items():
+        if not _is_valid_entry(name, value):
+            raise bad_offer(f"The metadata entry {name[:100]!r} of the file is not valid.")
+    texts = (offer.content_type, *offer.meta, *offer.meta.values())
+    if sum(map(len, texts)) > HEADERS_BYTES_MAX:
+        raise bad_offer("The metadata of the file is too large.")
     if join_documents(offer.notes) != offer.notes or not all(
         _is_valid_attribute(note, max_stamp) for note in offer.notes
     ):
@@ -82,10 +99,24 @@ def required_s3_actions(offer: Offer) -> list[str]:
     return [action, *(_ACTIONS[note.name] for note in offer.notes)]
 
 
+def _is_valid_entry(name: str, value: str) -> bool:
+    if name.startswith(CHECKSUM_META_PREFIX):
+        algorithm = name.removeprefix(CHECKSUM_META_PREFIX)
+        return algorithm.isascii() and algorithm.isalnum() and bool(_CHECKSUM.fullmatch(value))
+    if name.startswith(SYSTEM_META_PREFIX):
+        return name not in _PARSED_META or bool(_PARSED_META[name].fullmatch(value))
+    if name.startswith(HTTP_HEADER_PREFIX):
+        return name.removeprefix(HTTP_HEADER_PREFIX).encode() in STORED_HEADERS
+    return is_user_meta_name(name.encode())
+
+
 def _is_valid_attribute(note: Document, max_stamp: int) -> bool:
     if note.name == TAGS:
-        encode_tags(parse_qsl(note.text, keep_blank_values=True))
-        return 0 <= note.stamp <= max_stamp and len(note.text) <= HEADERS_BYTES_MAX
+        # A migration stores the tags of another store, whose limits may differ.
+        is_encoded = len(note.text) <= TAGS_BYTES_MAX and note.text == urlencode(
+            parse_qsl(note.text, keep_blank_values=True)
+        )
+        return is_encoded and 0 <= note.stamp <= max_stamp
     if note.name not in _LOCKS or not _LOCKS[note.name].fullmatch(note.text):
         return False
     if note.name == LEGAL_HOLD:

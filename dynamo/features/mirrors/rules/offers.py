@@ -15,7 +15,7 @@ import msgspec
 from dynamo.features.tags.rules import TAGS
 from dynamo.kernel.model.documents import Document, Documents, join_documents, text_of
 from dynamo.kernel.model.formats.merge_attributes import LOCKS, REMOVED
-from dynamo.kernel.model.formats.metadata import AUTHOR_META
+from dynamo.kernel.model.formats.metadata import AUTHOR_META, UPLOAD_HEADERS_META, UPLOADED_META
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
@@ -28,6 +28,9 @@ COPIED = "copied"
 
 COPIED_ATTRIBUTES = (TAGS, *LOCKS)
 """The version attributes that are replicated. ACLs are not, since access keys are per cluster."""
+
+LOCAL_META = (AUTHOR_META, UPLOAD_HEADERS_META, UPLOADED_META)
+"""The metadata about the request that wrote a version. It means nothing in another cluster."""
 
 OFFERS_MAX = 128
 """Maximum offers per request."""
@@ -156,7 +159,7 @@ def make_offer(key: str, version_id: str, version: Version) -> Offer:
         offer,
         size=version.size,
         content_type=version.content_type,
-        meta={name: value for name, value in version.meta.items() if name != AUTHOR_META},
+        meta={name: value for name, value in version.meta.items() if name not in LOCAL_META},
         notes=tuple(note for note in version.notes if note.name in COPIED_ATTRIBUTES),
     )
 

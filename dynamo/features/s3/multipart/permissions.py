@@ -23,12 +23,8 @@ from dynamo.features.s3.multipart.stored_parts import UploadName
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
+from dynamo.kernel.model.formats.metadata import UPLOAD_HEADERS_META
 from dynamo.rest.conditional_requests import authorize_etag_comparison
-
-HEADERS_META = SYSTEM_META_PREFIX + "upload-headers"
-"""Metadata key for the headers that policies evaluate. The object retains it for retried
-completions."""
 
 
 def authorize_creation(
@@ -38,7 +34,9 @@ def authorize_creation(
     access.set_arguments(replace(access.arguments, creates_object=False))
     access.require("write", bucket.name, key)
     headers = [(name, value) for name, value in fields.items() if name in NEW_OBJECT_HEADERS]
-    return {HEADERS_META: urlencode(headers)} if headers and _has_policy(access, bucket) else {}
+    return (
+        {UPLOAD_HEADERS_META: urlencode(headers)} if headers and _has_policy(access, bucket) else {}
+    )
 
 
 async def authorize_continuation(
@@ -57,7 +55,7 @@ async def authorize_continuation(
     inherited_headers = {}
     if _has_policy(access, coordinator.buckets.table.get(name.bucket)):
         meta = await _find_meta(coordinator, name, may_be_complete=makes_object)
-        encoded_headers = meta.get(HEADERS_META, "")
+        encoded_headers = meta.get(UPLOAD_HEADERS_META, "")
         for header, value in parse_qsl(encoded_headers, keep_blank_values=True, encoding="latin-1"):
             inherited_headers[header.encode("latin-1")] = value.encode("latin-1")
     access.set_arguments(replace(read_arguments(inherited_headers), creates_object=makes_object))

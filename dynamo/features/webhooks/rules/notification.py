@@ -11,6 +11,7 @@ import msgspec
 
 from dynamo.features.deliveries.rules.deliveries import Delivery
 from dynamo.features.feed.rules.changes import Change
+from dynamo.kernel.model.formats.metadata import UPLOADED_META
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.kernel.model.record import Version
 
@@ -31,9 +32,6 @@ RULES_MAX = 100
 
 MADE_BY = "::made-by"
 """Metadata key that records creation by `Copy` or `Post`. Set only in buckets with webhooks."""
-
-UPLOADED = "::uploaded"
-"""Metadata key that preserves the upload's event (`encode_upload_event`) across a copy in place."""
 
 
 class EventRule(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -124,7 +122,8 @@ def event_name(change: Change) -> str:
 def encode_upload_event(version: Version) -> str:
     """Return "EVENT TIME_MS" for the upload that created a version's content."""
     return (
-        version.meta.get(UPLOADED) or f"{_creation_event_name(version)} {wall_ms_of(version.stamp)}"
+        version.meta.get(UPLOADED_META)
+        or f"{_creation_event_name(version)} {wall_ms_of(version.stamp)}"
     )
 
 
@@ -134,7 +133,7 @@ def coalesced_event_name(change: Change) -> str:
     Filesystem clients copy each new file in place to set metadata, often before the feed has
     reported the upload.
     """
-    upload = "" if change.version is None else change.version.meta.get(UPLOADED, "")
+    upload = "" if change.version is None else change.version.meta.get(UPLOADED_META, "")
     event, _, time_ms = upload.partition(" ")
     return event if time_ms.isdecimal() and int(time_ms) >= change.unread_ms else ""
 

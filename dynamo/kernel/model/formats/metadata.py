@@ -7,6 +7,7 @@ NAME      user metadata
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 
 HTTP_HEADER_PREFIX = ":"
@@ -19,6 +20,13 @@ KEY_META = "::content-key"
 
 AUTHOR_META = "::author"
 
+UPLOAD_HEADERS_META = "::upload-headers"
+"""The headers of a multipart upload that policies evaluate. The object retains them for retried
+completions."""
+
+UPLOADED_META = "::uploaded"
+"""Preserves the event of an upload across a copy in place, for webhooks."""
+
 DATE_META = "::date"
 """`TIMESTAMP DATE_MS` if a version's timestamp is not its date (`dynamo.kernel.model.dates`)."""
 
@@ -27,6 +35,9 @@ CLOCK_META = "::clock"
 
 TAGS_ATTRIBUTE = "tags"
 """The name of a file's tags in `Version.notes`, where they can change without a new version."""
+
+ETAG = re.compile(r"[\w-]{1,80}", re.ASCII)
+"""Matches the ETags that a version can have, including those that come from another store."""
 
 
 def visible_meta(meta: Mapping[str, str]) -> dict[str, str]:

@@ -1,0 +1,13 @@
+from __future__ import annotations
+
+import pytest
+
+from dynamo.features.backup.rules import cipher
+
+
+@pytest.fixture
+def backup_folder(tmp_path, monkeypatch):
+    monkeypatch.setenv("DYNAMO_BACKUP_PASSPHRASE", "open sesame")
+    monkeypatch.setattr(cipher, "SCRYPT_COST", 4)
+    monkeypatch.setattr("os.fsync", lambda handle: None)
+    return tmp_path / "backup"
