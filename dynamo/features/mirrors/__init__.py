@@ -7,7 +7,9 @@ Mirrors are a `TargetKind` of `dynamo.features.deliveries`.
     replicator         detects the target's capabilities, and selects a protocol:
     sync_to_s3           plain S3, using `s3_client/`, which also limits bandwidth
     sync_to_cluster      the native protocol, served by `receive_from_cluster`
-    source_bucket      reads the source; `read_copies` reads the target
+    null_history         keeps the earlier versions `null` of a versioned cluster
+    waiting_erasures   finds deletes by id among the changes that wait
+    source_bucket      reads the source; `read_copies` and `target_history` read the target
     paired_listing     merges both listings, for the audit and `verify`
     mismatches         classifies differences between source and target
     fetch              imports files that the source has lost

@@ -13,8 +13,8 @@ from dynamo.features.mirrors.s3_client.errors import StoreRefused
 from dynamo.kernel.model.formats.versions import NULL
 
 Difference = Literal["missing", "different", "partial", "extra", "kept", "newer", "failed"]
-"""`partial`: only metadata differs. `kept`: the source file is deleted, but such deletes are not
-replicated. `failed`: copying or comparing failed."""
+"""`partial`: only metadata differs. `kept`: the target retains what the source has deleted or
+overwritten. `failed`: copying or comparing failed."""
 
 
 class Mismatch(NamedTuple):

@@ -14,6 +14,7 @@ from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.mirrors.rules.last_copies import TargetCopy
+from dynamo.features.mirrors.rules.offers import Reply
 from dynamo.features.mirrors.s3_client.labels import read_label_ids
 from dynamo.features.mirrors.s3_client.remote_bucket import RemoteBucketClient, read_etag
 from dynamo.features.mirrors.source_bucket import SourceBucketReader, SourceVersion
@@ -37,6 +38,19 @@ def copy_from_listing_entry(entry: ListingEntry, label: tuple[str, str], sender:
     """Parse a target listing entry. `label` holds the copy's source version and bucket ids."""
     copy = TargetCopy(entry.etag, 0, modified_ms(entry), False, NULL, entry.id, entry.is_marker)
     return _with_label(copy, label, sender)
+
+
+def copy_from_reply(reply: Reply, version_id: str, target_version: str) -> TargetCopy:
+    """Describe the version that a cluster has reported in its reply to an offer."""
+    return TargetCopy(
+        reply.etag,
+        reply.stamp,
+        reply.arrived_ms,
+        reply.is_yours,
+        version_id,
+        target_version,
+        reply.is_marker,
+    )
 
 
 def _with_label(copy: TargetCopy, label: tuple[str, str], sender: str) -> TargetCopy:

@@ -35,7 +35,8 @@ from dynamo.features.mirrors.s3_client.uploader import Uploader
 from dynamo.features.mirrors.source_bucket import FileToSync, SourceBucketReader, SyncTask
 from dynamo.features.mirrors.stored_state import MirrorStateStore
 from dynamo.features.mirrors.sync_to_cluster import ClusterSyncBatch, HandshakeOutdated
-from dynamo.features.mirrors.sync_to_s3 import LABELS_MAX, LabelCache, S3SyncBatch
+from dynamo.features.mirrors.sync_to_s3 import S3SyncBatch
+from dynamo.features.mirrors.target_history import LABELS_MAX, LabelCache, TargetHistory
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
@@ -249,6 +250,7 @@ class Replicator:
         for rule, rule_files in by_rule.items():
             rule_guard = self._apply_rule(guard, rule)
             source = self._open_source(rule_guard, sends=task in ("follow", "repair"))
+            history = TargetHistory(self.target, self._labels, source.sender)
             sync: ClusterSyncBatch | S3SyncBatch
             if capabilities.greeting is None:
                 sync = S3SyncBatch(
@@ -257,7 +259,7 @@ class Replicator:
                     task=task,
                     comparer=comparer,
                     uploader=self._uploader,
-                    labels=self._labels,
+                    history=history,
                     copies_versions=self.copies_versions(capabilities),
                     on_uploaded=on_uploaded,
                 )
@@ -268,6 +270,7 @@ class Replicator:
                     task=task,
                     comparer=comparer,
                     target=self.target,
+                    history=history,
                     encryption=self.encryption,
                     site=make_site_id(self.coordinator, self.bucket),
                     greeting=capabilities.greeting,

@@ -28,6 +28,7 @@ from dynamo.features.mirrors.rules.offers import BODY_BYTES_MAX, arrived_ms
 from dynamo.features.mirrors.s3_client.labels import read_label
 from dynamo.features.mirrors.source_bucket import FileToSync, SyncTask
 from dynamo.features.mirrors.sync_to_s3 import FILES_AT_ONCE
+from dynamo.features.mirrors.waiting_erasures import WaitingErasures
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
@@ -35,6 +36,9 @@ from dynamo.runtime.outcomes import gather_in_batches
 
 IN_FLIGHT_MS = 5000
 """Grace period in which a new file may be missing on the target."""
+
+LAGGING_S = 60.0
+"""The lag from which waiting changes are searched for deletes by id."""
 
 log = make_logger()
 
@@ -48,6 +52,13 @@ class MirrorSender:
     _audit: Audit = attrs.field(factory=Audit)
     _saved_findings: bytes = b""
     _open_lock: Lock = attrs.field(factory=Lock)
+    _erasures: WaitingErasures = attrs.field(
+        default=attrs.Factory(lambda self: WaitingErasures(self.replicator), takes_self=True)
+    )
+
+    @property
+    def _has_versions(self) -> bool:
+        return bool(versioning_of(self.replicator.bucket.properties))
 
     @property
     def address(self) -> str:
@@ -63,6 +74,8 @@ class MirrorSender:
 
     def is_wanted(self, change: Change) -> bool:
         """Accept every change: even after a delete, older versions may need replicating."""
+        if self._has_versions:
+            self._erasures.add(change)
         return True
 
     async def probe_target(self) -> None:
@@ -156,20 +169,21 @@ class MirrorSender:
             for key, mismatch in mismatches.items()
             if mismatch.difference == "failed"
         }
+        self._erasures.discard(file.key for file in files if file.key not in failures)
         if failures:
             raise FilesFailed(failures)
 
     async def _record_late_delete(self, changes: Sequence[Change]) -> None:
         facts = self._read_facts()
-        if self._audit.awaits_late_delete(facts) and self._may_delete(changes):
+        if self._audit.awaits_late_delete(facts) and await self._may_delete(changes):
             self._audit.record_late_delete(facts)
             await self._save_findings()
 
-    def _may_delete(self, changes: Sequence[Change]) -> bool:
-        """Return True unless these are plain writes. Any change of a version may erase one."""
-        if versioning_of(self.replicator.bucket.properties):
+    async def _may_delete(self, changes: Sequence[Change]) -> bool:
+        """Return True unless these are plain writes."""
+        if any(change.event == "deleted" or change.order == MISSED for change in changes):
             return True
-        return any(change.event == "deleted" or change.order == MISSED for change in changes)
+        return self._has_versions and await self._erasures.may_include_erasure(changes)
 
     async def _sync_files(self, files: Sequence[FileToSync], task: SyncTask) -> dict[str, Mismatch]:
         """Replicate or compare files, apply the operator's decision, and record conflicts."""
@@ -260,6 +274,10 @@ class MirrorSender:
         self._audit.request_fast_round()
 
     async def track_lag(self, status: DeliveryStatus) -> None:
+        if not status.waiting:
+            self._erasures.clear()
+        elif status.failing_since_ms or status.behind_s > LAGGING_S:
+            await self._erasures.check_some()
         if self._audit.state is not AuditState.CLOSED:
             self._audit.track_lag(self._read_facts(), status)
             with suppress(DynamoError):  # The next audit step saves too, and reports its error.

@@ -14,6 +14,7 @@ from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.delete_order import DeletePermits
 from dynamo.features.feed.rules.replica_states import last_stamp
 from dynamo.features.mirrors.rules.last_copies import SourceRecordSummary
+from dynamo.features.mirrors.rules.null_versions import find_erased_stamp
 from dynamo.features.mirrors.stored_state import MirrorStateStore
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.rules.import_order import Rank, rank_version
@@ -94,6 +95,18 @@ def find_newest_live(originals: Sequence[SourceVersion]) -> SourceVersion | None
     return next((each for each in reversed(originals) if not each.version.deleted), None)
 
 
+def summarize_source(
+    originals: Sequence[SourceVersion], current: SourceVersion | None
+) -> SourceRecordSummary:
+    """Summarize a file's source records for comparison with the target's current version."""
+    summary = max(
+        (original.summary for original in originals),
+        key=lambda candidate: candidate.stamp or 0,
+        default=NO_RECORD,
+    )
+    return summary._replace(etag=None if current is None else current.version.etag)
+
+
 @attrs.frozen(repr=False)
 class SourceBucketReader:
     coordinator: Coordinator
@@ -170,6 +183,7 @@ class SourceBucketReader:
                 max(last_stamp(changes), id_stamp),
                 None if version.deleted else version.etag,
                 may_step_back=DECIDED in record.context if keeps_latest else has_replaced,
+                erased_stamp=find_erased_stamp(version, self.bucket.properties),
             )
         elif record.context or (file.changed_ms and not keeps_latest):
             # Tombstones in sibling buckets have no timestamp, and may be purged immediately.

@@ -4,7 +4,8 @@
 2. From each reply, decide whether the target is up to date, outdated, or in conflict.
 3. Offer the outdated versions again, with their content and the timestamp to overwrite.
 
-Audits and comparisons stop after step 2.
+Audits and comparisons stop after step 2. Before step 1, `null_history` sets aside the versions
+that a versioned target keeps as history.
 """
 
 from __future__ import annotations
@@ -33,8 +34,10 @@ from dynamo.features.mirrors.mismatches import (
     mismatch_from_error,
     mismatch_from_ruling,
 )
-from dynamo.features.mirrors.read_copies import ContentComparer
+from dynamo.features.mirrors.null_history import NullHistoryPlan, NullHistoryReview
+from dynamo.features.mirrors.read_copies import ContentComparer, copy_from_reply
 from dynamo.features.mirrors.rules.last_copies import OverwriteGuard, TargetCopy
+from dynamo.features.mirrors.rules.null_versions import is_alias, make_alias, make_alias_site
 from dynamo.features.mirrors.rules.offers import (
     BODY_BYTES_MAX,
     OFFERS_MAX,
@@ -60,11 +63,18 @@ from dynamo.features.mirrors.source_bucket import (
     SyncTask,
     find_newest_live,
 )
+from dynamo.features.mirrors.target_history import TargetHistory
+from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.features.versioning.rules.import_order import Rank, rank_version
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.parts import PARTS_META, encode_parts
-from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, is_version_id
+from dynamo.kernel.model.formats.versions import (
+    DELETE_MARKER,
+    NULL,
+    is_delete_marker,
+    is_version_id,
+)
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.runtime.outcomes import gather_in_batches
 
@@ -104,6 +114,7 @@ class ClusterSyncBatch:
     task: SyncTask
     comparer: ContentComparer | None
     target: RemoteBucketClient
+    history: TargetHistory
     encryption: Encryption
     site: str
     """The globally unique id of the source bucket."""
@@ -113,18 +124,21 @@ class ClusterSyncBatch:
     _current_ranks: dict[str, Rank] = attrs.field(factory=dict)
     """By key, the rank of the version or delete marker that the target should serve."""
 
+    _aliased_keys: set[str] = attrs.field(factory=set)
+    """The files whose version `null` has an alias on the target."""
+
+    @property
+    def _keeps_earlier_null(self) -> bool:
+        """True if the target's `null` is history. One with mirrors would pass the aliases on."""
+        return self.greeting.has_versions and not self.greeting.has_mirrors
+
     @property
     def _is_dry_run(self) -> bool:
         return self.task in ("audit", "compare")
 
     async def sync_files(self, files: Sequence[FileToSync]) -> dict[str, Mismatch]:
         """Replicate or compare these files, and return the mismatches by key."""
-        histories = await gather_in_batches(self._read_versions_to_offer(file) for file in files)
-        originals = [
-            (file, original)
-            for file, history in zip(files, histories, strict=True)
-            for original in history
-        ]
+        originals = await self._list_versions_to_offer(files)
         resends: list[_PendingResend] = []
         for start in range(0, len(originals), OFFERS_MAX):
             batch = originals[start : start + OFFERS_MAX]
@@ -152,8 +166,25 @@ class ClusterSyncBatch:
         await self._resend_batch(resend_batch)
         return self._mismatches
 
-    async def _read_versions_to_offer(self, file: FileToSync) -> list[SourceVersion]:
-        """Return the versions and tombstones of a file to offer to the target."""
+    async def _list_versions_to_offer(
+        self, files: Sequence[FileToSync]
+    ) -> list[tuple[FileToSync, SourceVersion]]:
+        histories = await gather_in_batches(self._read_versions(file) for file in files)
+        if self.greeting.has_versions and versioning_of(self.source.bucket.properties):
+            replies = await self._ask_for_nulls(files, histories)
+            histories = await gather_in_batches(
+                self._set_history_aside(file, history, replies.get(file.key))
+                for file, history in zip(files, histories, strict=True)
+            )
+        return [
+            (file, original)
+            for file, history in zip(files, histories, strict=True)
+            for original in history
+            if self._is_offered(file, original)
+        ]
+
+    async def _read_versions(self, file: FileToSync) -> list[SourceVersion]:
+        """Return a file's versions and tombstones, and a placeholder for each unknown target id."""
         try:
             originals = await self.source.read_versions(file)
         except DynamoError as error:
@@ -167,8 +198,90 @@ class ClusterSyncBatch:
         unknown_ids = sorted(
             filter(is_version_id, file.target_versions - {original.id for original in originals})
         )
-        originals += [SourceVersion(file.key, version_id, ABSENT) for version_id in unknown_ids]
-        return [original for original in originals if self._is_offered(file, original)]
+        return originals + [SourceVersion(file.key, each, ABSENT) for each in unknown_ids]
+
+    async def _ask_for_nulls(
+        self, files: Sequence[FileToSync], histories: Sequence[list[SourceVersion]]
+    ) -> dict[str, Reply]:
+        """Return by key what the target would reply to an offer of the version `null`."""
+        offers = [
+            self._metadata_offer(original)
+            for file, history in zip(files, histories, strict=True)
+            for original in history
+            if self._keeps_earlier_null and original.id == NULL
+            if self._is_replicated(file, original)
+        ]
+        replies: list[Reply] = []
+        for start in range(0, len(offers), OFFERS_MAX):
+            replies += await self._post_offers(offers[start : start + OFFERS_MAX], is_trial=True)
+        return {offer.key: reply for offer, reply in zip(offers, replies, strict=True)}
+
+    async def _set_history_aside(
+        self, file: FileToSync, originals: list[SourceVersion], reply: Reply | None
+    ) -> list[SourceVersion]:
+        """Deal with the target's copies of `null`, and return the versions left to offer."""
+        null = next((original for original in originals if original.id == NULL), None)
+        if null is not None and reply is not None and reply.verdict == "refused":
+            self._record_result(null, reply)
+            return [original for original in originals if original is not null]
+        earlier_null = reply if null and reply and _would_replace_content(null, reply) else None
+        has_unknown_ids = any(each.version is ABSENT and each.id != NULL for each in originals)
+        # A change names no target versions, but its delete may concern or expose the history.
+        is_delete = (null and null.version.deleted) or not find_newest_live(originals)
+        if not originals or not (
+            earlier_null or has_unknown_ids or (is_delete and self.task == "follow")
+        ):
+            return originals
+        rank = self._current_ranks.get(file.key)
+        review = NullHistoryReview(file.key, originals, rank, self.history, self.guard, self.site)
+        work = self._follow_review(file, review, earlier_null)
+        return await self._isolate_failure(null or originals[0], work) or []
+
+    async def _follow_review(
+        self, file: FileToSync, review: NullHistoryReview, earlier_null: Reply | None
+    ) -> list[SourceVersion]:
+        plan = await review.make_plan(earlier_null)
+        for mismatch in plan.mismatches:
+            self._record_mismatch(file.key, mismatch)
+        if plan.marker_stamp or plan.erased_ids:
+            await self._delete_history(file, plan)
+        if plan.needs_alias:
+            self._aliased_keys.add(file.key)
+        if plan.current_copy_id and self.task != "follow":
+            await self._verify_plain_copy(review.null, plan.current_copy_id)
+            has_own_null = NULL in file.target_versions and not earlier_null
+            if not has_own_null and self._target_id(review.null) not in plan.settled_ids:
+                plan.settled_ids.add(NULL)  # The target needs no second copy.
+        return [original for original in review.originals if original.id not in plan.settled_ids]
+
+    async def _verify_plain_copy(self, original: SourceVersion, target_version: str) -> None:
+        if self.comparer is not None and (
+            reason := await self.comparer.find_difference(original, target_version)
+        ):
+            self._record_mismatch(original.key, Mismatch("different", reason=reason))
+
+    async def _delete_history(self, file: FileToSync, plan: NullHistoryPlan) -> None:
+        """Hide what the target must not serve, and then erase what was deleted by its id."""
+        if self._is_dry_run:
+            self._record_mismatch(file.key, Mismatch("extra", is_due=True))
+        if self._is_dry_run or not file.may_delete():
+            return
+        if stamp := plan.marker_stamp:
+            version_id = make_alias(self.site, stamp)
+            marker = Offer(key=file.key, version_id=version_id, stamp=stamp, body=b"")
+            (reply,) = await self.send_offers([replace(marker, meta={DELETE_MARKER: ""})])
+            if reply.verdict not in ("has", "stored"):
+                raise DeliveryFailed(reply.reason[:500] or "The target refused a delete marker.")
+        for version_id in plan.erased_ids:
+            await self.target.request("DELETE", file.key, {"versionId": version_id}, accept=(404,))
+        self._record_mismatch(file.key, Mismatch("extra", is_repaired=True))
+
+    def _target_id(self, original: SourceVersion) -> str:
+        is_aliased = original.id == NULL and original.key in self._aliased_keys
+        return make_alias(self.site, original.rank[0]) if is_aliased else original.id
+
+    def _target_version(self, original: SourceVersion) -> str:
+        return self._target_id(original) if self.greeting.has_versions else ""
 
     def _is_offered(self, file: FileToSync, original: SourceVersion) -> bool:
         is_delete = original.version.deleted or is_delete_marker(original.version)
@@ -236,15 +349,7 @@ class ClusterSyncBatch:
 
     def _classify_copy(self, original: SourceVersion, reply: Reply) -> Mismatch:
         """Classify a differing target copy, and decide whether it may be overwritten."""
-        copy = TargetCopy(
-            reply.etag,
-            reply.stamp,
-            reply.arrived_ms,
-            reply.is_yours,
-            original.id,
-            original.id if self.greeting.has_versions else "",
-            reply.is_marker,
-        )
+        copy = copy_from_reply(reply, original.id, self._target_version(original))
         ruling, risk = self.guard.decide_overwrite(original.key, copy, original.summary)
         difference: Difference = "different"
         if original.version.deleted or (reply.verdict == "newer" and not reply.is_yours):
@@ -266,8 +371,7 @@ class ClusterSyncBatch:
         if reply.has_other_notes:
             reason = "The tags or object locks differ."
         elif self.comparer is not None and reply.has_file and not is_delete_marker(version):
-            target_version = original.id if self.greeting.has_versions else ""
-            reason = await self.comparer.find_difference(original, target_version)
+            reason = await self.comparer.find_difference(original, self._target_version(original))
         if not reason:
             return None
         may_come_back = reply.has_other_notes and self.greeting.has_mirrors
@@ -297,10 +401,11 @@ class ClusterSyncBatch:
     def _metadata_offer(self, original: SourceVersion) -> Offer:
         """Build the offer for a version, without its content."""
         offer = replace(
-            make_offer(original.key, original.id, original.version),
-            is_careful=True,
-            unasked_after_ms=self.guard.unchecked_after_ms(original.key, original.summary),
+            make_offer(original.key, self._target_id(original), original.version), is_careful=True
         )
+        if not (original.id == NULL and self._keeps_earlier_null):
+            unasked_after_ms = self.guard.unchecked_after_ms(original.key, original.summary)
+            offer = replace(offer, unasked_after_ms=unasked_after_ms)
         if offer.is_deleted or key_kind(original.version) != "cluster":
             return offer
         meta = {name: value for name, value in offer.meta.items() if name != KEY_META}
@@ -391,7 +496,22 @@ class ClusterSyncBatch:
         return (await self.send_offers([offer]))[0]
 
     async def send_offers(self, offers: list[Offer]) -> list[Reply]:
-        request = Offers(site=self.site, offers=offers, is_trial=self._is_dry_run)
+        replies: dict[int, Reply] = {}
+        for sends_aliases in (False, True):
+            group = {
+                index: offer
+                for index, offer in enumerate(offers)
+                if is_alias(self.site, offer.version_id) == sends_aliases
+            }
+            if group:
+                answers = await self._post_offers([*group.values()], is_trial=self._is_dry_run)
+                replies.update(zip(group, answers, strict=True))
+        return [replies[index] for index in range(len(offers))]
+
+    async def _post_offers(self, offers: list[Offer], *, is_trial: bool) -> list[Reply]:
+        has_aliases = is_alias(self.site, offers[0].version_id)
+        site = make_alias_site(self.site) if has_aliases else self.site
+        request = Offers(site=site, offers=offers, is_trial=is_trial)
         body = make_payload(msgspec.msgpack.encode(request))
         joins_parts = any(offer.pieces >= LONG_JOIN_PARTS for offer in offers)
         response = await self.target.request(
@@ -431,3 +551,13 @@ class ClusterSyncBatch:
                 original.key,
                 Mismatch(difference if reply.has_file else "missing", is_repaired=True),
             )
+
+
+def _would_replace_content(null: SourceVersion, reply: Reply) -> bool:
+    """Return True if the target's `null` has earlier content than the source's, or deleted one."""
+    if reply.verdict == "has" or not reply.has_file or reply.is_marker:
+        return False
+    version = null.version
+    if version.deleted:
+        return reply.is_yours or reply.stamp <= version.stamp
+    return reply.stamp < version.stamp and reply.etag != version.etag

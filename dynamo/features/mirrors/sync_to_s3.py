@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import attrs
 
-from dynamo.bounds import BoundedMap
 from dynamo.errors import DynamoError, MissingChunks
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
@@ -29,11 +28,9 @@ from dynamo.features.mirrors.mismatches import (
 from dynamo.features.mirrors.read_copies import (
     ContentComparer,
     copy_from_head,
-    copy_from_listing_entry,
 )
 from dynamo.features.mirrors.rules.last_copies import (
     OverwriteGuard,
-    SourceRecordSummary,
     TargetCopy,
 )
 from dynamo.features.mirrors.rules.version_plan import (
@@ -50,7 +47,6 @@ from dynamo.features.mirrors.s3_client.labels import (
     is_copy_of,
     make_label,
     read_label,
-    read_label_ids,
 )
 from dynamo.features.mirrors.s3_client.remote_bucket import Headers, RemoteBucketClient, read_etag
 from dynamo.features.mirrors.s3_client.uploader import Uploader
@@ -63,7 +59,9 @@ from dynamo.features.mirrors.source_bucket import (
     SourceVersion,
     SyncTask,
     find_newest_live,
+    summarize_source,
 )
+from dynamo.features.mirrors.target_history import TargetHistory
 from dynamo.features.s3_client.listing import ListingEntry
 from dynamo.features.tags.rules import TAGS, tags_of
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker
@@ -72,9 +70,6 @@ from dynamo.runtime.outcomes import gather_in_batches
 
 ROUNDS_MAX = 4
 """Consecutive attempts to synchronize a changing file before it is deferred."""
-
-LABELS_MAX = 10_000
-"""Size of the cache that maps target versions to source versions."""
 
 FILES_AT_ONCE = 8
 """Files of one page that are verified at the same time."""
@@ -89,9 +84,6 @@ _MD5 = re.compile("[0-9a-f]{32}")
 _FLAWED = "flawed"
 """Replaces the source version id of a copy that failed verification, so that it is sent again."""
 
-LabelCache = BoundedMap[tuple[str, str], tuple[str, str]]
-"""Maps a target (key, version id) to the ids of its source version and source bucket."""
-
 SyncOutcome = tuple[Mismatch | None, bool]
 """The mismatch found, and whether synchronization is finished."""
 
@@ -105,7 +97,7 @@ class S3SyncBatch:
     task: SyncTask
     comparer: ContentComparer | None
     uploader: Uploader
-    labels: LabelCache
+    history: TargetHistory
     copies_versions: bool
     """True if both buckets are versioned. Otherwise only the current version is copied."""
 
@@ -209,7 +201,7 @@ class S3SyncBatch:
         elif has_copy:
             copy = copy_from_head(head, self.source.sender)
             ruling, risk = self.guard.decide_overwrite(
-                key, copy, _summarize_source(originals, original)
+                key, copy, summarize_source(originals, original)
             )
             mismatch = mismatch_from_ruling(
                 ruling, risk, copy, "different" if original else "extra"
@@ -283,10 +275,10 @@ class S3SyncBatch:
     ) -> SyncOutcome:
         """Synchronize a file's version history. `attempt` counts earlier attempts."""
         key = file.key
-        listing = await self._list_versions(file.key)
+        listing = await self.history.list_versions(file.key)
         if await self._is_history_hidden(file, listing):
             return await self._sync_current(file, attempt)  # Avoids duplicate versions on retry.
-        copies = [await self._describe_version(entry) for entry in listing]
+        copies = [await self.history.describe_version(entry) for entry in listing]
         originals = await self.source.read_versions(file)
         live_versions = [original for original in originals if not original.version.deleted]
         copyable_versions = [
@@ -307,6 +299,7 @@ class S3SyncBatch:
         # A damaged version that the target has stays in the plan, which would otherwise erase it.
         skipped_ids = damaged_ids - {copy.id for _, copy in copies}
         plan = self._make_plan(copyable_versions, skipped_ids, labels, attempt)
+        plan = _spare_history_markers(plan, labels, [copy for _, copy in copies])
         has_deletes = bool(plan.removed) or plan.added[-1:] == [MARKER]
         if has_deletes and not file.may_delete():
             await self._apply_plan(key, plan.without_deletes(), by_label, listing)
@@ -370,12 +363,17 @@ class S3SyncBatch:
                 labels.append(label)
                 continue
             summary = summaries.get(copy.id, NO_RECORD) if label else NO_RECORD
-            # Removing a target version is a delete, even if the source's `null` was overwritten.
-            ruling, risk = guard.decide_overwrite(key, copy, summary._replace(etag=None))
+            decide = guard.decide_erasure if label else guard.decide_overwrite
+            ruling, risk = decide(key, copy, summary._replace(etag=None))
             if ruling == "go" and label:
                 labels.append(label)
                 continue
             labels.append(FOREIGN)
+            if (ruling, risk) == ("kept", "") and not live_labels and index + 1 == len(copies):
+                # The target serves this history, and only a delete at the source may hide it.
+                source = summarize_source(originals, None)
+                served_ruling = guard.decide_overwrite(key, copy, source)[0]
+                ruling = ruling if served_ruling == "go" else served_ruling
             # A version without a label is not a copy, so no delete of the source applies to it.
             is_unrelated = not label and ruling in ("go", "gap")
             mismatch = mismatch_from_ruling(
@@ -433,7 +431,7 @@ class S3SyncBatch:
         head = await self._target.head(key)
         has_copy = head.status != 404 or head.headers.get(b"x-amz-delete-marker") == b"true"
         # Another sender may have stored the first version since the listing.
-        return has_copy and not await self._list_versions(key)
+        return has_copy and not await self.history.list_versions(key)
 
     async def _add_version(self, original: SourceVersion) -> bool:
         """Append a version on the target. Return False if the source no longer has it."""
@@ -444,43 +442,10 @@ class S3SyncBatch:
             return False
         response = await self._upload_version(loaded_original, {})
         version_id = response.headers.get(b"x-amz-version-id", b"").decode("latin-1")
-        self._cache_label(
+        self.history.cache_label(
             loaded_original.key, version_id, (make_label(loaded_original), loaded_original.sender)
         )
         return True
-
-    async def _list_versions(self, key: str) -> list[ListingEntry]:
-        """Return a file's versions on the target, oldest first."""
-        versions: list[ListingEntry] = []
-        has_more = True
-        # Some providers do not URL-encode these keys, and XML forbids most control characters.
-        spellings = (key, re.sub(r"[\0-\x08\x0b\x0c\x0e-\x1f]", "\ufffd", key))
-        while has_more:
-            after = (key, versions[-1].id) if versions else ("", "")
-            page, has_more = await self._target.list_page(key, after, with_versions=True)
-            file_entries = [entry._replace(key=key) for entry in page if entry.key in spellings]
-            versions += file_entries
-            has_more = has_more and len(file_entries) == len(page)
-            if len(versions) > VERSIONS_MAX:
-                raise DeliveryFailed(f"The copy has more than {VERSIONS_MAX} versions.")
-        # Some stores list the delete markers apart from the other versions.
-        versions.reverse()
-        return sorted(versions, key=lambda entry: (entry.is_latest, entry.modified))
-
-    async def _describe_version(self, entry: ListingEntry) -> tuple[str, TargetCopy]:
-        """Return a target version's source version id and metadata, using HEAD unless cached."""
-        if entry.is_marker:
-            return MARKER, copy_from_listing_entry(entry, ("", ""), "")
-        label = self.labels.get((entry.key, entry.id))
-        if label is None:
-            head = await self._target.request("HEAD", entry.key, {"versionId": entry.id})
-            label = (FOREIGN, "") if read_label(head) == MARKER else read_label_ids(head)
-            self._cache_label(entry.key, entry.id, label)
-        return label[0], copy_from_listing_entry(entry, label, self.source.sender)
-
-    def _cache_label(self, key: str, version_id: str, label: tuple[str, str]) -> None:
-        if version_id and version_id != NULL:  # The version `null` can be replaced.
-            self.labels[key, version_id] = label
 
     async def _sync_tags(self, original: SourceVersion, query: dict[str, str]) -> Mismatch | None:
         """Synchronize the tags of a target copy, and return any mismatch."""
@@ -507,16 +472,16 @@ def _find_current(originals: Sequence[SourceVersion]) -> SourceVersion | None:
     return None if newest is None or is_delete_marker(newest.version) else newest
 
 
-def _summarize_source(
-    originals: Sequence[SourceVersion], current: SourceVersion | None
-) -> SourceRecordSummary:
-    """Summarize a file's source records for comparison with the target's current version."""
-    summary = max(
-        (original.summary for original in originals),
-        key=lambda candidate: candidate.stamp or 0,
-        default=NO_RECORD,
-    )
-    return summary._replace(etag=None if current is None else current.version.etag)
+def _spare_history_markers(
+    plan: VersionSyncPlan, labels: Sequence[str], copies: Sequence[TargetCopy]
+) -> VersionSyncPlan:
+    """Keep each delete marker that follows a retained copy of `null`. It records a plain delete."""
+    spared_indexes = {
+        index + 1
+        for index, copy in enumerate(copies)
+        if copy.id == NULL and copy.stamp and labels[index : index + 2] == [FOREIGN, MARKER]
+    }
+    return plan._replace(removed=[index for index in plan.removed if index not in spared_indexes])
 
 
 def _history_label(original: SourceVersion) -> str:

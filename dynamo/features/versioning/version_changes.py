@@ -27,7 +27,7 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.chunk_spans import is_huge
 from dynamo.kernel.model.documents import Document, Documents, join_documents
 from dynamo.kernel.model.formats.merge_attributes import min_attribute_stamp
-from dynamo.kernel.model.formats.versions import NULL, has_versions, record_key
+from dynamo.kernel.model.formats.versions import ERASED, NULL, has_versions, record_key
 from dynamo.kernel.model.record import EMPTY, Record, Version
 
 
@@ -250,10 +250,18 @@ async def remove_version(
     replicas = coordinator.replicas
     if read_result.bucket.properties.conflicts == "latest":
         draft = version.removal(replicas.write_id(attempt), replicas.stamp())
+        if read_result.version_id == NULL and has_versions(read_result.bucket.properties):
+            draft = name_erased_version(draft, version)
     removal_base = replace(read_result, record=Record({version.actor: version.counter}))
     await replace_version(
         coordinator, removal_base, draft, options=options, attempt=attempt, client_left=client_left
     )
+
+
+def name_erased_version(tombstone: Version, null: Version) -> Version:
+    """Record which version `null` was deleted by its id, so that mirrors erase only its copy."""
+    notes = join_documents(tombstone.notes, (Document(ERASED, null.stamp, ""),))
+    return replace(tombstone, notes=notes)
 
 
 async def replace_version(

@@ -17,15 +17,20 @@ from dynamo.errors import (
 )
 from dynamo.features.versioning.intact_successors import has_intact_successor
 from dynamo.features.versioning.rules.file_versions import versioning_of
-from dynamo.features.versioning.version_changes import remove_version
+from dynamo.features.versioning.version_changes import (
+    name_erased_version,
+    remove_version,
+    replace_version,
+)
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.client_disconnects import require_recent_read
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT, ReadResult, RequestOptions, WriteResult
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.conditions import Condition
+from dynamo.kernel.model.formats.authors import with_author
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, supports_object_lock
-from dynamo.kernel.model.record import Version
+from dynamo.kernel.model.record import Version, make_draft
 from dynamo.rest.parameters import read_idempotent_attempt
 from dynamo.rest.permissions import permissions_of
 
@@ -79,7 +84,7 @@ class VersionDeletion:
             if not is_conditional and self._is_mutable_null_version(properties):
                 # The null version cannot be locked here, but can be overwritten. A delayed attempt
                 # of this request must not delete its replacement.
-                await self._send_delete(client_left)
+                await self._delete_mutable_null(read_result, version, client_left)
             else:  # This deletes only the version that was checked, and spares an overwrite.
                 await remove_version(
                     coordinator,
@@ -103,6 +108,26 @@ class VersionDeletion:
                 "A conditional delete cannot target the null version, which writes can replace. "
                 "Omit the version ID."
             )
+
+    async def _delete_mutable_null(
+        self, read_result: ReadResult, version: Version, client_left: Callable[[], bool]
+    ) -> None:
+        properties = read_result.bucket.properties
+        if not versioning_of(properties) or properties.conflicts != "latest":
+            await self._send_delete(client_left)
+            return
+        attempt = read_idempotent_attempt(self.request)
+        write_id = self.coordinator.replicas.write_id(attempt)
+        tombstone = make_draft(write=write_id, size=0, etag="", deleted=True)
+        tombstone = with_author(tombstone, permissions_of(self.request).author())
+        await replace_version(
+            self.coordinator,
+            read_result,
+            name_erased_version(tombstone, version),
+            options=STRICT,
+            attempt=attempt,
+            client_left=client_left,
+        )
 
     async def _delete_unreadable(self) -> None:
         client_left: Callable[[], bool] = self.request.check_client_left

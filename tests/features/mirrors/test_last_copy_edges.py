@@ -54,6 +54,8 @@ def test_the_risk_of_replacing_a_copy(guard, copy, source, risk):
     ("guard", "copy", "source", "ruling"),
     [
         ({"released_ms": 9000}, OURS, SourceRecordSummary(None), "gap"),
+        ({"was_late": True}, THEIRS, SourceRecordSummary(None), "gap"),
+        ({"was_late": True}, THEIRS._replace(is_marker=True), SourceRecordSummary(None), "extra"),
         ({"deletes": "none"}, OURS, DELETED, "kept"),
         ({"is_stopped": True}, OURS._replace(etag="source"), LIVE, "go"),
         ({"deletes_since_ms": 5900, "offset_ms": 100}, OURS, DELETED, "go"),
@@ -62,6 +64,27 @@ def test_the_risk_of_replacing_a_copy(guard, copy, source, risk):
 )
 def test_the_action_for_a_copy_without_risk(guard, copy, source, ruling):
     assert OverwriteGuard(**guard).decide_overwrite("key", copy, source) == (ruling, "")
+
+
+@pytest.mark.parametrize(
+    ("guard", "copy", "source", "expected"),
+    [
+        ({}, OURS, LIVE, ("kept", "")),
+        ({}, OURS, DELETED, ("kept", "")),
+        ({}, OURS, DELETED._replace(erased_stamp=STAMP), ("go", "")),
+        ({}, OURS, DELETED._replace(erased_stamp=STAMP + 1), ("kept", "")),
+        ({"deletes": "markers"}, OURS, DELETED._replace(erased_stamp=STAMP), ("kept", "")),
+        ({"was_late": True}, OURS, SourceRecordSummary(None), ("kept", "")),
+        ({"is_repair": True}, OURS, SourceRecordSummary(None), ("kept", "")),
+        ({}, VERSION, DELETED, ("go", "")),
+        ({}, VERSION, SourceRecordSummary(None), ("gap", "")),
+        (blind(1), OURS, LIVE._replace(etag="copy"), ("hold", "lost")),
+        (blind(1) | {"released_ms": 9000}, OURS, LIVE, ("go", "")),
+        (blind(0), THEIRS, DELETED, ("hold", "foreign")),
+    ],
+)
+def test_only_a_delete_by_id_or_an_operator_erases_a_version(guard, copy, source, expected):
+    assert OverwriteGuard(**guard).decide_erasure("key", copy, source) == expected
 
 
 def test_the_time_of_a_copy_is_on_the_clock_of_the_source():

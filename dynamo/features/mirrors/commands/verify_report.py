@@ -145,9 +145,7 @@ class VerificationTotals:
             sentences.append(f"Repaired {self.repaired}.")
         if self.retained:
             files = format_count(self.retained, "file")
-            sentences.append(
-                f"The target retains deleted data of {files}, as deletes are not copied."
-            )
+            sentences.append(f"The target retains deleted or overwritten data of {files}.")
         if self.unread:
             versions = format_count(self.unread, "version")
             sentences.append(f"The content of {versions} encrypted with SSE-C was not compared.")

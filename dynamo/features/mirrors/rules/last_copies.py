@@ -31,7 +31,8 @@ Ruling = Literal["go", "hold", "wait", "kept", "extra", "gap"]
 """What to do with a target copy that differs from the source.
 
 `go`: overwrite or delete it. `hold`: it may be the last copy. `wait`: the mirror is stopped.
-`kept`: such deletes are not replicated. `extra`: no source delete applies to it.
+`kept`: such deletes are not replicated, or it is history that nobody has deleted by its id.
+`extra`: no source delete applies to it.
 `gap`: the source may have deleted it, but no tombstone is left to prove that.
 """
 
@@ -73,6 +74,9 @@ class SourceRecordSummary(NamedTuple):
 
     is_reported: bool = False
     """True for a delete without a timestamp that the feed reported under the current policy."""
+
+    erased_stamp: int | None = None
+    """Timestamp of the version `null` that this tombstone has deleted by its id."""
 
 
 class BlindSpot(msgspec.Struct, frozen=True):
@@ -201,6 +205,21 @@ class OverwriteGuard:
         is_harmless = copy.is_marker or (bool(copy.etag) and copy.etag == source.etag)
         return "wait" if self.is_stopped and not is_harmless else "go", ""
 
+    def decide_erasure(
+        self, key: str, copy: TargetCopy, source: SourceRecordSummary
+    ) -> tuple[Ruling, Risk]:
+        """Like `decide_overwrite`, for a version in a versioned target that the source lacks.
+
+        A copy of `null` is history unless the source has deleted exactly that version by its id,
+        or has lost it (see `null_versions`).
+        """
+        source = source._replace(etag=None)
+        ruling, risk = self.decide_overwrite(key, copy, source)
+        is_history = copy.id == NULL and copy.stamp != source.erased_stamp
+        if is_history and not risk and self.assess_risk(key, copy, source) != "lost":
+            return "kept", ""
+        return ruling, risk
+
     def _is_delete_due(self, copy: TargetCopy, source: SourceRecordSummary) -> bool:
         if source.stamp is None:
             return False
@@ -209,7 +228,8 @@ class OverwriteGuard:
 
     def _may_have_missed_delete(self, copy: TargetCopy, source: SourceRecordSummary) -> bool:
         # In a two-way setup, the target's own files may be on their way to the source.
-        if source.stamp is not None or (self.is_two_way and not copy.is_ours):
+        # A marker that a plain delete has made there is history.
+        if source.stamp is not None or (not copy.is_ours and (self.is_two_way or copy.is_marker)):
             return False
         # An older copy may have been kept on purpose, so it counts only after a long lag.
         return self._is_new_copy(copy) or self.was_late

@@ -13,7 +13,7 @@ MARKER = "marker"
 """Represents a delete marker in a list of source version ids."""
 
 FOREIGN = ""
-"""Placeholder source id for a target version that must be retained, such as another client's."""
+"""Placeholder id for a target version that must be retained: another client's, or history."""
 
 EXPIRY_MIN_MS = 86_400_000
 """Minimum age at which the target's lifecycle rules can expire a version."""

@@ -33,6 +33,10 @@ Clients may have kept a dot as a version id, although all versions of a file can
 A dot therefore selects the current version, unless this shows that it was meant for another.
 """
 
+ERASED = "erased"
+"""Attribute of a tombstone of the version `null` that was deleted by its id. Its timestamp is that
+of the deleted version."""
+
 VERSION_PREFIX = b"#"
 """Follows the NUL in the record key of an object version."""
 
