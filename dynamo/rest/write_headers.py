@@ -22,7 +22,11 @@ from dynamo.http.request import Request
 from dynamo.http.request_body import read_all
 from dynamo.http.route_description import ParameterTypes, documented
 from dynamo.kernel.coordinator.requests import Upload
-from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX
+from dynamo.kernel.model.formats.metadata import (
+    HTTP_HEADER_NAMES,
+    HTTP_HEADER_PREFIX,
+    is_user_meta_name,
+)
 from dynamo.rest.conditional_requests import reject_unsupported_conditions
 from dynamo.rest.digests import format_header_name, with_digest_checks, with_signed_hash_check
 from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
@@ -34,13 +38,7 @@ Fields = Mapping[bytes, bytes]
 META_BYTES_MAX = 8192
 META_PREFIX = b"x-dynamo-meta-"
 
-STORED_HEADERS = {
-    b"cache-control": b"Cache-Control",
-    b"expires": b"Expires",
-    b"content-disposition": b"Content-Disposition",
-    b"content-encoding": b"Content-Encoding",
-    b"content-language": b"Content-Language",
-}
+STORED_HEADERS = {name.encode(): name.title().encode() for name in HTTP_HEADER_NAMES}
 """Standard headers stored with a file. Content-Type has its own field."""
 
 CONTENT_ENCODING = ":content-encoding"
@@ -122,9 +120,6 @@ _SIGNIFICANT_HEADER = re.compile(
     rb"|x-ms-(meta|copy|blob|lease|if-|tags|access|content|range|expiry)"
 )
 """Matches headers that change a write's meaning, and must be rejected if unsupported."""
-
-_FORBIDDEN_NAME_CHARS = re.compile(rb"[:\x00-\x1f]")
-"""A colon would let clients forge internal metadata, such as the author."""
 
 
 def reject_unsupported_headers(fields: Fields, supported: frozenset[bytes] = NO_HEADERS) -> None:
@@ -216,10 +211,6 @@ def decode_stored_header(value: bytes) -> str:
         return value.decode()
     except UnicodeDecodeError:
         raise BadRequest("bad_header", "A header to be stored is not valid UTF-8.") from None
-
-
-def is_user_meta_name(name: bytes) -> bool:
-    return not _FORBIDDEN_NAME_CHARS.search(name)
 
 
 def read_meta(

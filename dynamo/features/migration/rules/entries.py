@@ -17,7 +17,7 @@ from dynamo.features.s3_client.responses import unquote_etag
 from dynamo.features.tags.rules import TAGS, decode_tags
 from dynamo.kernel.model.documents import Documents, text_of
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
-from dynamo.kernel.model.formats.metadata import ETAG, HTTP_HEADER_PREFIX
+from dynamo.kernel.model.formats.metadata import ETAG, HTTP_HEADER_NAMES, HTTP_HEADER_PREFIX
 from dynamo.kernel.model.formats.versions import NULL
 
 Headers = Mapping[str, str]
@@ -28,10 +28,6 @@ _CUSTOMER_KEY_HEADER = ENCRYPTION_HEADER + "-customer-algorithm"
 LOCK_PREFIX = "x-amz-object-lock-"
 _LOCK_NAMES = ("mode", "retain-until-date", "legal-hold")
 _META_PREFIX = "x-amz-meta-"
-_STORED_HEADERS = (
-    *("cache-control", "expires"),
-    *("content-disposition", "content-encoding", "content-language"),
-)
 _REDUCED = "REDUCED_REDUNDANCY"
 _EPOCH = datetime.fromtimestamp(0, UTC)
 
@@ -146,7 +142,7 @@ def read_meta(headers: Headers) -> dict[str, str]:
         for name, value in headers.items()
         if name.startswith(_META_PREFIX)
     }
-    meta |= {HTTP_HEADER_PREFIX + n: headers[n] for n in _STORED_HEADERS if headers.get(n)}
+    meta |= {HTTP_HEADER_PREFIX + n: headers[n] for n in HTTP_HEADER_NAMES if headers.get(n)}
     if location := headers.get("x-amz-website-redirect-location"):
         meta[REDIRECT_META] = location
     if headers.get("x-amz-storage-class") == _REDUCED:

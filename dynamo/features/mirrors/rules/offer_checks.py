@@ -21,16 +21,17 @@ from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION, 
 from dynamo.kernel.model.formats.metadata import (
     CHECKSUM_META_PREFIX,
     ETAG,
+    HTTP_HEADER_NAMES,
     HTTP_HEADER_PREFIX,
     KEY_META,
     SYSTEM_META_PREFIX,
+    is_user_meta_name,
 )
 from dynamo.kernel.model.formats.parts import PARTS_META, decode_parts
 from dynamo.kernel.model.formats.upload_names import UPLOAD_META
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL, is_version_id, stamp_of
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.model.names import check_key
-from dynamo.rest.write_headers import STORED_HEADERS, is_user_meta_name
 
 HEADERS_BYTES_MAX = 32 * 1024
 """Maximum metadata size of a replicated file, above the limit of every client API."""
@@ -106,7 +107,7 @@ def _is_valid_entry(name: str, value: str) -> bool:
     if name.startswith(SYSTEM_META_PREFIX):
         return name not in _PARSED_META or bool(_PARSED_META[name].fullmatch(value))
     if name.startswith(HTTP_HEADER_PREFIX):
-        return name.removeprefix(HTTP_HEADER_PREFIX).encode() in STORED_HEADERS
+        return name.removeprefix(HTTP_HEADER_PREFIX) in HTTP_HEADER_NAMES
     return is_user_meta_name(name.encode())
 
 

@@ -15,6 +15,12 @@ SYSTEM_META_PREFIX = "::"
 CHECKSUM_META_PREFIX = SYSTEM_META_PREFIX + "checksum-"
 """Prefix of a checksum's metadata name, followed by the algorithm."""
 
+HTTP_HEADER_NAMES = (
+    *("cache-control", "expires"),
+    *("content-disposition", "content-encoding", "content-language"),
+)
+"""The HTTP headers that are stored with a file."""
+
 KEY_META = "::content-key"
 """Metadata of an encrypted file: the type of wrapping key, a space, and the wrapped data key."""
 
@@ -38,6 +44,13 @@ TAGS_ATTRIBUTE = "tags"
 
 ETAG = re.compile(r"[\w-]{1,80}", re.ASCII)
 """Matches the ETags that a version can have, including those that come from another store."""
+
+_FORBIDDEN_NAME_CHARS = re.compile(rb"[:\x00-\x1f]")
+"""A colon would let clients forge internal metadata, such as the author."""
+
+
+def is_user_meta_name(name: bytes) -> bool:
+    return not _FORBIDDEN_NAME_CHARS.search(name)
 
 
 def visible_meta(meta: Mapping[str, str]) -> dict[str, str]:
