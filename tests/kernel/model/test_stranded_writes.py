@@ -81,6 +81,10 @@ def test_the_proof_survives_updates_recreations_and_undeletes() -> None:
     assert is_heir(NEW.merge(GONE.restore()), OLD.bucket_id)
 
 
+def test_a_recreation_directly_follows_the_deletion_so_that_any_later_change_wins() -> None:
+    assert recreate(GONE).stamp == GONE.stamp + 1
+
+
 def test_the_proof_has_a_bounded_size() -> None:
     bucket = OLD
     for count in range(1, RECREATED_IDS_MAX + 1):
