@@ -30,6 +30,7 @@ def test_a_coded_version_without_fragments(given_up, remaining, is_violation) ->
         mirrors={"n1": DriveShadowCopy({b"row": CODED}), "n2": DriveShadowCopy({b"row": remaining})}
     )
     registry.is_bucket_deleted.return_value, registry.locate().bucket.bucket_id = False, b"b"
+    registry.losses.excuse = lambda reason, is_excused: is_excused
     checks = FragmentChecker(registry, min_parity={b"b": 1}, abandoned_members=given_up)
     checks.handle_commit("n1", registry.mirrors["n1"], {"records": {b"row": (None, b"")}})
     assert registry.record_violation.called == is_violation
