@@ -144,6 +144,19 @@ def test_a_version_that_a_stale_drive_has_kept_is_not_revived(four):
     four.assert_equal()
 
 
+def test_a_response_from_before_a_copy_in_place_is_not_stored(four):
+    four.run()
+    four.minio.fall_behind(0)
+    (version,) = four.minio.buckets["box"].files["a"]
+    version.date_ms += 1000
+    version.headers["x-amz-meta-owner"] = "ann"
+    four.minio.has_stale_responses = True
+    assert "has missed its latest change" in assert_unfinished(four)
+    four.minio.has_stale_responses = False
+    four.run("--finish")
+    assert four.site.call("HEAD /box/a").headers["x-amz-meta-owner"] == "ann"
+
+
 def test_drives_without_a_majority_are_a_loss(four):
     four.run()
     protect(four, 0, 1)

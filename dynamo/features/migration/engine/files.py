@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
+from email.utils import mktime_tz, parsedate_tz
 from xml.etree.ElementTree import Element
 
 import attrs
@@ -100,7 +101,7 @@ class SourceFiles:
 
     def describe(self, entry: SourceEntry) -> Headers:
         """Return the headers of a listed version. Raises `VersionChanged`."""
-        return self._decode(_require_version(entry, self.head(entry.key, entry.version_id)))
+        return self._decode(self._require_version(entry, self.head(entry.key, entry.version_id)))
 
     def open(self, entry: SourceEntry, span: tuple[int, int] | None = None) -> SourceResponse:
         """Request a listed version, or a half-open range of it. Raises `VersionChanged`."""
@@ -108,7 +109,7 @@ class SourceFiles:
         query = self._query(entry.version_id)
         response = self.store.client.open("GET", self._path(entry.key), query, headers)
         try:
-            response.headers = self._decode(_require_version(entry, response.headers))
+            response.headers = self._decode(self._require_version(entry, response.headers))
             if span and response.headers.get("content-range") != (
                 f"bytes {span[0]}-{span[1] - 1}/{entry.size}"
             ):
@@ -145,14 +146,24 @@ class SourceFiles:
         """MinIO sends metadata as it was stored."""
         return dict(headers) if self.store.identity.is_minio else decode_headers(headers)
 
+    def _require_version(self, entry: SourceEntry, headers: Headers) -> Headers:
+        if normalize_etag(headers.get("etag", "")) != entry.etag:
+            raise VersionChanged
+        # A copy in place keeps the ETag, with which MinIO accepts a drive that has missed it.
+        date = parsedate_tz(headers.get("last-modified", ""))
+        if (
+            self.store.identity.is_minio
+            and date
+            and max(mktime_tz(date), 0) < entry.date_ms // 1000
+        ):
+            raise SourceError(
+                "MinIO answered from a drive that has missed its latest change. Repair that with "
+                f"`mc admin heal --recursive ALIAS/{self.bucket}`."
+            )
+        return headers
+
     def _path(self, key: str) -> str:
         return f"/{self.bucket}/{key}"
 
     def _query(self, version_id: str) -> dict[str, str]:
         return {"versionId": version_id} if self.store.identity.is_minio else {}
-
-
-def _require_version(entry: SourceEntry, headers: Mapping[str, str]) -> Headers:
-    if normalize_etag(headers.get("etag", "")) != entry.etag:
-        raise VersionChanged
-    return headers
