@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dynamo.errors import BucketMigrating, MigrationRunEnded
+from dynamo.features.access.rules.bucket_rules import POLICY
 from dynamo.features.migration.rules.state import (
     MigrationState,
     SourceIdentity,
@@ -115,3 +116,12 @@ def test_a_setting_follows_the_source_unless_it_was_set_here(name, here, copied,
         digests | {name: digest_setting(value) for name, value in changes.items()},
         [name] * (outcome == "conflicts"),
     )
+
+
+@pytest.mark.parametrize(
+    ("name", "there", "is_conflict"),
+    [(POLICY, '{"a":1}', False), (POLICY, '{"a":2}', True), ("tags", '{"a":1}', True)],
+)
+def test_only_a_policy_may_differ_in_its_formatting(name, there, is_conflict):
+    properties = BucketProperties().with_documents(1, {name: '{"a": 1}'})
+    assert choose_settings(properties, {}, {name: there}) == ({}, {}, [name] * is_conflict)
