@@ -17,8 +17,12 @@ from dynamo.kernel.wire.message import PeerMessage, PeerReply, PeerRequest
 from dynamo.kernel.wire.node_info import NodeInfo
 
 PACKAGES = ("dynamo.kernel", "dynamo.features", "dynamo.ops")
-WITHIN_A_HOST = "dynamo.features.multicore.forwarding.connection"
-"""Its messages go only between processes of one release."""
+OTHER_FORMATS = (
+    # Its messages go only between processes of one release.
+    "dynamo.features.multicore.forwarding.connection",
+    # It reads MinIO's format.
+    "dynamo.features.migration.rules.inspection",
+)
 FIRST_BYTES = {
     "context_token": ("dynamo.kernel.wire.context_token", "FORMAT"),
     "gossip_codec": ("dynamo.kernel.gossip.datagram_codec", "VERSION"),
@@ -35,7 +39,7 @@ def encoded_structs() -> list[type[msgspec.Struct]]:
         for module in pkgutil.walk_packages(import_module(package).__path__, f"{package}."):
             for value in vars(import_module(module.name)).values():
                 is_struct = isinstance(value, type) and issubclass(value, msgspec.Struct)
-                if is_struct and value.__module__ == module.name != WITHIN_A_HOST:
+                if is_struct and value.__module__ == module.name not in OTHER_FORMATS:
                     found |= {value} if value.__struct_config__.array_like else set()
     return sorted(found - {PeerMessage, PeerRequest, PeerReply}, key=lambda struct: struct.__name__)
 
