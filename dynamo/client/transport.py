@@ -26,6 +26,8 @@ IDLE_CONNECTIONS_MAX = 128
 """The number of connections kept for each address. More threads open temporary ones."""
 
 SEND_BYTES = 64 * 1024
+"""With TLS, one timeout covers a whole `send`, so a slow link must carry this much within it."""
+
 LINE_BYTES_MAX = 16 * 1024 * 1024
 
 FORWARDED_BYTES_PER_S = 512 * 1024
