@@ -41,7 +41,7 @@ HEADERS = {
     "ContentDisposition": 'attachment; filename="a.csv"',
     "ContentEncoding": "gzip",
     "ContentLanguage": "de",
-    "Metadata": {"owner": "ann"},
+    "Metadata": {"owner": "ann", "city": "=?UTF-8?B?S8O2bG4=?="},
 }
 FIELDS = (
     *(*HEADERS, "ETag", "LastModified", "ServerSideEncryption", "TagCount"),

@@ -88,6 +88,9 @@ class FakeMinio:
         self.buckets = dict[str, Bucket]()
         self.deployment_id = "first"
         self.is_minio = True
+        self.other_owner = ""
+        """The owner's id, unless it is MinIO."""
+
         self.root_id = "root"
         self.users = dict[str, dict]()
         """The policy of each user, whose secret is its name followed by `-secret`."""
@@ -151,8 +154,9 @@ class FakeMinio:
                 f"<CreationDate>{timestamp(bucket.created_ms)}</CreationDate></Bucket>"
                 for name, bucket in self.buckets.items()
             )
+            owner = OWNER if self.is_minio else self.other_owner
             return xml(
-                f"<ListAllMyBucketsResult><Owner><ID>{OWNER * self.is_minio}</ID></Owner>"
+                f"<ListAllMyBucketsResult><Owner><ID>{owner}</ID></Owner>"
                 f"<Buckets>{buckets}</Buckets></ListAllMyBucketsResult>"
             )
         if path.startswith("/minio/admin/"):

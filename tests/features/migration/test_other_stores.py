@@ -247,15 +247,20 @@ def test_a_file_that_the_store_decompresses_is_copied_as_it_is_stored(cloud, mon
 
 
 @pytest.mark.parametrize(
-    ("is_minio", "expected"), [(False, "Köln"), (True, "=?UTF-8?B?S8O2bG4=?=")]
+    ("owner", "is_decoded"),
+    [("0f" * 32, True), ("", True), (OWNER, False), ("admin-root", False), ("cafe", False)],
 )
-def test_metadata_is_decoded_only_from_a_store_that_encodes_it(plain, is_minio, expected):
-    plain.minio.is_minio = is_minio
-    plain.minio.put("box/a", b"1", x_amz_meta_city="=?UTF-8?B?S8O2bG4=?=")
+def test_metadata_is_decoded_only_from_a_store_that_encodes_it(plain, owner, is_decoded):
+    encoded = "=?UTF-8?B?S8O2bG4=?="
+    plain.minio.is_minio = owner == OWNER
+    plain.minio.other_owner = owner
+    plain.minio.root_id = "cafe"
+    plain.key = "cafe", plain.key[1]
+    plain.minio.put("box/a", b"1", x_amz_meta_city=encoded)
     plain.run()
     assert plain.counts("--finish") == {}
     value = plain.site.call("HEAD /box/a").headers["x-amz-meta-city"]
-    assert value.encode("latin-1").decode() == expected
+    assert value.encode("latin-1").decode() == ("Köln" if is_decoded else encoded)
 
 
 @pytest.mark.parametrize("text", ["Köln", "東京 " * 30 + "x"])

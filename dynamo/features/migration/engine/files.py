@@ -143,8 +143,7 @@ class SourceFiles:
         return self.store.client.get_xml(self._path(entry.key), query)
 
     def _decode(self, headers: Headers) -> dict[str, str]:
-        """MinIO sends metadata as it was stored."""
-        return dict(headers) if self.store.identity.is_minio else decode_headers(headers)
+        return decode_headers(headers) if self.store.encodes_metadata else dict(headers)
 
     def _require_version(self, entry: SourceEntry, headers: Headers) -> Headers:
         if normalize_etag(headers.get("etag", "")) != entry.etag:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from io import BytesIO
 from itertools import islice
@@ -28,6 +29,9 @@ BUCKET_PAGES_MAX = 1000
 
 _MINIO_OWNER = "02d6176db174dc93cb1b899f7c6078f08654445fe8cf1b6ce98d8855f66bdbf4"
 """The owner of everything in MinIO. A proxy may replace the header `Server`, but not this."""
+
+_CLOUD_OWNER = re.compile("[0-9a-f]*")
+"""An account at AWS or R2, or an unknown owner. Garage, SeaweedFS and this store name a user."""
 
 _DOCUMENTS = (
     *("versioning", "object-lock", "encryption", "tagging", "cors"),
@@ -55,13 +59,17 @@ class SourceStore:
     named_buckets: Sequence[str] = ()
     """The buckets that the user has named. The key need not be able to list them."""
 
+    encodes_metadata: bool = False
+    """True if it may send metadata in the form of RFC 2047, which other stores send as stored."""
+
     @classmethod
     def identify(cls, client: SourceClient, named_buckets: Sequence[str] = ()) -> SourceStore:
         """Find out what the source is, and what its key may do. Raises `Failure`."""
         url = client.url.origin
         try:
-            if _read_owner(client, named_buckets) != _MINIO_OWNER:
-                return cls(client, SourceIdentity(url), None, named_buckets)
+            if (owner := _read_owner(client, named_buckets) or "") != _MINIO_OWNER:
+                is_cloud = bool(_CLOUD_OWNER.fullmatch(owner)) and owner != client.key.id
+                return cls(client, SourceIdentity(url), None, named_buckets, is_cloud)
             deployment_id = str(_read_admin_json(client, "info").get("deploymentID", ""))
             export = _read_export(client)
         except SourceError as error:
