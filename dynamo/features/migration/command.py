@@ -151,6 +151,11 @@ def _connect(
 
 def _migrate(session: Session, run: MigrationRun, choices: _Choices) -> None:
     context = run.context
+    if older_nodes := context.target.list_older_nodes():
+        message = summary.explain_older_nodes(older_nodes)
+        if choices.finish:
+            raise Failure(f"{message} Nothing was changed.")
+        run.store_report.warn(message)
     run.select_buckets()
     if not context.store.identity.is_minio:
         run.store_report.warn(summary.OTHER_STORE)

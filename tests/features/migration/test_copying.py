@@ -48,7 +48,14 @@ def test_a_run_keeps_history_and_attributes_and_a_repeat_reads_no_file(locked):
 
     assert locked.counts() == {}
     assert not [line for line in minio.requests if " /box/" in line]
-    assert set(locked.operator.asked) <= {"access", "buckets", "begin", "listing", "keys"}
+    assert set(locked.operator.asked) <= {
+        "cluster",
+        "access",
+        "buckets",
+        "begin",
+        "listing",
+        "keys",
+    }
 
 
 def test_a_dry_run_changes_nothing(plain):

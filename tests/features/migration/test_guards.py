@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import json
+from types import SimpleNamespace
+
 import pytest
 
 from dynamo.errors import BucketMigrating, MigrationRunEnded
@@ -125,3 +128,27 @@ def test_a_setting_follows_the_source_unless_it_was_set_here(name, here, copied,
 def test_only_a_policy_may_differ_in_its_formatting(name, there, is_conflict):
     properties = BucketProperties().with_documents(1, {name: '{"a": 1}'})
     assert choose_settings(properties, {}, {name: there}) == ({}, {}, [name] * is_conflict)
+
+
+@pytest.mark.parametrize(
+    ("release", "liveness", "blocks"),
+    [("0.13.0", "alive", True), ("0.13.0", "dead", False), (None, "alive", False)],
+)
+def test_a_finish_waits_for_the_upgrade_of_each_running_node(plain, release, liveness, blocks):
+    send = plain.operator.send
+
+    def add_member(method, path, body, headers):
+        answer = send(method, path, body, headers)
+        if path != "/v1/cluster":
+            return answer
+        cluster = json.loads(answer.body)
+        fields = {"name": "old", "version": release, "liveness": liveness}
+        cluster["members"].append(cluster["members"][0] | fields)
+        return SimpleNamespace(status=200, body=json.dumps(cluster).encode())
+
+    plain.operator.send = add_member
+    plain.minio.put("box/a", b"1")
+    assert ("Upgrade old before the finish" in plain.run()) == blocks
+    plain.assert_equal()
+    plain.run("--finish --accept-loss", status=int(blocks))
+    assert plain.bucket().put("new", b"1").status == (409 if blocks else 200)
