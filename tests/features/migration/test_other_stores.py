@@ -99,6 +99,13 @@ def test_a_store_without_tags_is_asked_once_and_loses_nothing(cloud):
     assert sum("/box/" in line and "tagging" in line for line in cloud.minio.requests) == 1
 
 
+def test_a_file_without_a_hold_in_seaweedfs_is_no_loss(cloud):
+    cloud.minio.add_bucket("box", object_lock=LOCK)
+    cloud.minio.put("box/a", b"1")
+    refuse(cloud, 404, "NoSuchObjectLegalHold", "a?legal-hold")
+    assert "legal holds" not in cloud.run("--finish --accept-loss")
+
+
 def test_a_narrower_key_removes_no_copied_tag_or_lock(cloud):
     cloud.minio.add_bucket("box", versioning=VERSIONING, object_lock=LOCK)
     cloud.minio.put("box/a", b"1", tags="team=red", **RETENTION)

@@ -33,7 +33,7 @@ _TAGS = _Document("tagging", "Tagging", "tags", "s3:GetObjectTagging")
 _RETENTION = _Document("retention", "Retention", "retention periods", "s3:GetObjectRetention")
 _HOLD = _Document("legal-hold", "LegalHold", "legal holds", "s3:GetObjectLegalHold")
 
-_UNSET_CODES = ("NoSuchTagSet", "NoSuchObjectLockConfiguration")
+_UNSET_CODES = ("NoSuchTagSet", "NoSuchObjectLockConfiguration", "NoSuchObjectLegalHold")
 _NO_LOCK_CODES = ("InvalidRequest", "ObjectLockConfigurationNotFoundError")
 """What a bucket without object lock answers."""
 
