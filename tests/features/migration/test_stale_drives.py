@@ -115,6 +115,12 @@ def test_a_finish_needs_only_enough_drives_to_know_the_majority(four, offline):
     assert_protected(four)
 
 
+def test_drives_are_not_called_stale_while_writers_may_run(four):
+    protect(four, 0)
+    assert "missed" not in four.run()
+    assert_protected(four)
+
+
 def test_a_finish_waits_for_the_drives_that_would_decide(four):
     four.run()
     protect(four, 0)

@@ -41,7 +41,7 @@ class DriveComparison:
             if agreement.is_disputed and agreement.attributes is None:
                 undecided_count += 1
                 self._name_undecided(entry, agreement)
-            elif agreement.is_disputed:
+            elif agreement.is_disputed and self.is_finish:  # Earlier, a writer may be the cause.
                 self.report.warn(
                     "Some of MinIO's drives have missed changes of tags or locks, so MinIO may "
                     "show outdated ones. The copies get those that most drives have."
