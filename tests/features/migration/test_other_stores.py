@@ -99,6 +99,14 @@ def test_a_store_without_tags_is_asked_once_and_loses_nothing(cloud):
     assert sum("/box/" in line and "tagging" in line for line in cloud.minio.requests) == 1
 
 
+def test_seaweedfs_is_asked_only_for_the_tags_that_it_counts(cloud):
+    cloud.minio.put("box/a", b"1", server="SeaweedFS 30GB 4.18")
+    cloud.minio.put("box/b", b"1", server="SeaweedFS 30GB 4.18", tags="team=red")
+    cloud.run("--finish")
+    assert "GET /box/a?tagging=" not in cloud.minio.requests
+    assert b"red" in cloud.site.call("GET /box/b?tagging").body
+
+
 def test_a_file_without_a_hold_in_seaweedfs_is_no_loss(cloud):
     cloud.minio.add_bucket("box", object_lock=LOCK)
     cloud.minio.put("box/a", b"1")

@@ -83,7 +83,9 @@ class AttributeReader:
         tags = decode_tags(entry.attributes.tags) if entry.attributes else {}
         count = headers.get("x-amz-tagging-count", "0")
         is_omitted = not tags and count == "0"
-        is_proven = self.files.store.is_root and not had_tags
+        # SeaweedFS counts the tags for any reader, and can take seconds to send their document.
+        is_seaweedfs = headers.get("server", "").startswith("SeaweedFS")
+        is_proven = (self.files.store.is_root or is_seaweedfs) and not had_tags
         if count == str(len(tags)) and (not is_omitted or is_proven):
             return tags
         if (root := self._request(entry, _TAGS, is_omitted=is_omitted)) is None:
