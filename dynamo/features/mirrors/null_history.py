@@ -25,7 +25,17 @@ from dynamo.features.mirrors.source_bucket import (
 from dynamo.features.mirrors.target_history import TargetHistory
 from dynamo.features.s3_client.listing import ListingEntry
 from dynamo.features.versioning.rules.import_order import Rank
-from dynamo.kernel.model.formats.versions import NULL, stamp_of
+from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, stamp_of
+
+_SERVES_HISTORY = Mismatch(
+    "failed",
+    reason="The target serves an overwritten or deleted version of this file, and may have its "
+    "last copy. Upload or delete the file again at the source. Or erase that version on the "
+    "target, and run `dynamo mirror resume`.",
+    refused_bytes=0,
+    is_hidden=True,
+)
+"""Only an erasure could make the target serve the right version, so the operator must decide."""
 
 
 @attrs.define
@@ -43,7 +53,7 @@ class NullHistoryPlan:
 
     erased_ids: list[str] = attrs.field(factory=list)
     marker_stamp: int = 0
-    """The timestamp of a delete marker that must hide the history, or 0."""
+    """The position of a delete marker that must hide the history, or 0."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -69,20 +79,21 @@ class NullHistoryReview:
     async def make_plan(self, earlier_null: Reply | None) -> NullHistoryPlan:
         """Review the history. `earlier_null` describes a `null` that an offer would replace."""
         records = {each.id: each for each in self.originals if each.summary.stamp is not None}
-        entries = await self.history.list_versions(self.key)
-        served: TargetCopy | None = None
+        entries = await self.history.list_in_target_order(self.key)
+        remaining: list[TargetCopy | None] = [None]  # None stands for anything but history.
         for entry in entries:
             copy = None
             if entry.id == NULL:
                 copy = await self._review_own_null(earlier_null, is_latest=entry is entries[-1])
             elif entry.id not in records:
-                copy = await self._review_other_id(entry, follows_history=served is not None)
+                copy = await self._review_other_id(entry, follows_history=remaining[-1] is not None)
             record = records.get(entry.id) if copy is None else None
             is_leaving = record and record.version.deleted and self.guard.deletes == "all"
             if not (is_leaving or entry.id in self._plan.erased_ids):
-                served = copy
-        if served is not None:
-            self._review_served(served)
+                remaining.append(copy)
+        for served in reversed(remaining):
+            if served is None or not self._review_served(served):
+                break
         return self._plan
 
     async def _review_own_null(self, reply: Reply | None, *, is_latest: bool) -> TargetCopy | None:
@@ -131,23 +142,33 @@ class NullHistoryReview:
             plan.mismatches.append(mismatch_from_ruling(ruling, risk, copy, "extra"))
         return copy
 
-    def _review_served(self, copy: TargetCopy) -> None:
-        """Check that the history does not take the place of the source's current state."""
+    def _review_served(self, copy: TargetCopy) -> bool:
+        """Check that the history does not take the place of the source's current state.
+
+        Return True if this is a marker to erase, after which the target serves an earlier version.
+        """
         plan = self._plan
         version_id = copy.target_version
         stamp = copy.stamp if version_id == NULL else stamp_of(version_id)
         current = find_newest_live(self.originals)
-        if current is None and not copy.is_marker:
+        is_current = current is self.null and version_id == plan.current_copy_id
+        is_above = self.current_rank is not None and stamp > self.current_rank[0] and not is_current
+        has_file = current is not None and not is_delete_marker(current.version)
+        if copy.is_marker:
+            if is_above and has_file:
+                plan.erased_ids.append(version_id)
+            return is_above and has_file
+        if current is None or (is_above and not has_file):
             source = summarize_source(self.originals, None)
             ruling, risk = self.guard.decide_overwrite(self.key, copy, source)
             if ruling == "go":
                 plan.marker_stamp = stamp + 1
-            elif not risk:
+                return False
+            if not risk:
                 plan.mismatches.append(mismatch_from_ruling(ruling, risk, copy, "extra"))
-        is_current = current is self.null and version_id == plan.current_copy_id
-        if self.current_rank is None or stamp <= self.current_rank[0] or is_current:
-            return
-        if not copy.is_marker:
+        is_at_risk = any(mismatch.risk for mismatch in plan.mismatches)  # That takes precedence.
+        if is_above and self.guard.deletes == "all" and not is_at_risk:
+            plan.mismatches.append(_SERVES_HISTORY)
+        elif is_above:
             plan.mismatches.append(mark_hidden(Mismatch("kept")))
-        elif current is not None and current.version.etag:
-            plan.erased_ids.append(version_id)
+        return False

@@ -75,7 +75,7 @@ from dynamo.kernel.model.formats.versions import (
     is_delete_marker,
     is_version_id,
 )
-from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.runtime.outcomes import gather_in_batches
 
 LONG_JOIN_PARTS = 1000
@@ -227,10 +227,10 @@ class ClusterSyncBatch:
         earlier_null = reply if null and reply and _would_replace_content(null, reply) else None
         has_unknown_ids = any(each.version is ABSENT and each.id != NULL for each in originals)
         # A change names no target versions, but its delete may concern or expose the history.
+        # So may a difference that the audit has found.
         is_delete = (null and null.version.deleted) or not find_newest_live(originals)
-        if not originals or not (
-            earlier_null or has_unknown_ids or (is_delete and self.task == "follow")
-        ):
+        may_concern_history = self.task == "follow" and (is_delete or file.is_missed)
+        if not originals or not (earlier_null or has_unknown_ids or may_concern_history):
             return originals
         rank = self._current_ranks.get(file.key)
         review = NullHistoryReview(file.key, originals, rank, self.history, self.guard, self.site)
@@ -268,7 +268,11 @@ class ClusterSyncBatch:
             return
         if stamp := plan.marker_stamp:
             version_id = make_alias(self.site, stamp)
-            marker = Offer(key=file.key, version_id=version_id, stamp=stamp, body=b"")
+            # Lifecycle rules count the age of the hidden version from the marker's own timestamp.
+            now_stamp = (self.target.wall_ms() + self.guard.offset_ms) << LOGICAL_BITS
+            marker = Offer(
+                key=file.key, version_id=version_id, stamp=max(stamp, now_stamp), body=b""
+            )
             (reply,) = await self.send_offers([replace(marker, meta={DELETE_MARKER: ""})])
             if reply.verdict not in ("has", "stored"):
                 raise DeliveryFailed(reply.reason[:500] or "The target refused a delete marker.")

@@ -37,7 +37,16 @@ class TargetHistory:
         return response.status == 200 and read_xml(response).findtext("Status") == "Suspended"
 
     async def list_versions(self, key: str) -> list[ListingEntry]:
-        """Return a file's versions on the target, oldest first."""
+        """Return a file's versions on any target, oldest first."""
+        # Some stores list the delete markers apart from the other versions.
+        versions = await self.list_in_target_order(key)
+        return sorted(versions, key=lambda entry: (entry.is_latest, entry.modified))
+
+    async def list_in_target_order(self, key: str) -> list[ListingEntry]:
+        """Return a file's versions on a cluster, with the current one last.
+
+        Dates do not give that order, because a conditional write directly follows its base.
+        """
         versions: list[ListingEntry] = []
         has_more = True
         # Some providers do not URL-encode these keys, and XML forbids most control characters.
@@ -50,9 +59,7 @@ class TargetHistory:
             has_more = has_more and len(file_entries) == len(page)
             if len(versions) > VERSIONS_MAX:
                 raise DeliveryFailed(f"The copy has more than {VERSIONS_MAX} versions.")
-        # Some stores list the delete markers apart from the other versions.
-        versions.reverse()
-        return sorted(versions, key=lambda entry: (entry.is_latest, entry.modified))
+        return versions[::-1]
 
     async def describe_version(self, entry: ListingEntry) -> tuple[str, TargetCopy]:
         """Return a target version's source version id and metadata, using HEAD unless cached."""

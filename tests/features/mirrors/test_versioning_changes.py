@@ -246,3 +246,71 @@ def test_an_upload_after_a_long_pause_raises_no_alarm_in_a_versioned_two_way_mir
     here.put("log")
     settle(here, there)
     assert there.contents() == here.contents()
+
+
+def write_above_a_version(first_body, *, is_deleted=False):
+    """Return two sites and their mirror. The source has suspended versioning after one version."""
+    here, there = make_sites(1, 1)
+    here.keep_versions()
+    mirror = here.mirror_to(there)
+    write(here, first_body, *[None] * is_deleted)
+    set_versioning(here, "Suspended")
+    write(here, b"2", b"3")
+    return here, there, mirror
+
+
+def test_history_is_hidden_if_a_delete_by_id_uncovers_a_marker(protocol):
+    here, there, mirror = write_above_a_version(b"1", is_deleted=True)
+    here.ask("DELETE", "/box/log?versionId=null")
+    settle(here)
+    assert there.contents() == {}
+    require_calm(here, there, mirror, {b"1", b"2"})
+
+
+@pytest.mark.parametrize("days", [0, 9])
+def test_history_that_hides_the_current_version_is_reported(outage, days):
+    here, there, mirror = write_above_a_version(b"1")
+    outage.append(True)
+    here.ask("DELETE", "/box/log?versionId=null")
+    pass_days(here, days)
+    outage.clear()
+    here.cluster.pass_time(90)
+    (status,) = here.deliveries()
+    assert status["refused_keys"] == ["log"]
+    assert here.verify(mirror, repair=True) == {"log": "failed"}
+    write(here, b"4")
+    require_calm(here, there, mirror, {b"1", b"2", b"4", *[b"3"] * bool(days)})
+
+
+def test_lost_versions_above_the_current_one_stop_the_mirror():
+    here, there, _ = write_above_a_version(b"1")
+    snapshot = here.take_snapshot()
+    write(here, b"4")
+    here.put_back(snapshot)
+    here.cluster.pass_time(10)
+    assert here.deliveries()[0]["is_stopped"]
+    assert read_bodies(there) == {b"1", b"2", b"3", b"4"}
+
+
+def test_a_marker_hides_history_whose_order_differs_from_its_dates():
+    here, there, _ = mirror_to_versioned_target()
+    set_versioning(here, "Suspended")
+    assert here.ask("DELETE", "/box/log?tagging").status == 204
+    settle(here)
+    write(here, b"4")
+    here.ask("DELETE", "/box/log?versionId=null")
+    settle(here)
+    assert there.contents() == {}
+
+
+def test_the_marker_that_hides_history_has_the_date_of_the_delete():
+    here, there, _ = mirror_to_versioned_target()
+    here.keep_versions()
+    pass_days(here, 2)
+    here.put("other")
+    settle(here)
+    here.ask("DELETE", "/box/log?versionId=null")
+    settle(here)
+    (marker_date,) = there.ask("GET", "/box?versions&prefix=log").texts("DeleteMarker/LastModified")
+    (other_date,) = there.ask("GET", "/box?versions&prefix=other").texts("Version/LastModified")
+    assert marker_date >= other_date
