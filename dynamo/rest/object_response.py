@@ -24,7 +24,12 @@ from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.model.dates import DateValidator, date_ms_of
-from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX, KEY_META, SYSTEM_META_PREFIX
+from dynamo.kernel.model.formats.metadata import (
+    HTTP_HEADER_PREFIX,
+    KEY_META,
+    SYSTEM_META_PREFIX,
+    list_unsendable_names,
+)
 from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import (
     READ_PRECONDITIONS,
@@ -278,9 +283,15 @@ def _select_304_headers(version: Version, stored_headers: Headers | None) -> Hea
 
 
 def meta_headers(version: Version, prefix: bytes = _META_PREFIX) -> Headers:
-    """Return a file's stored headers, adding `prefix` to user metadata names."""
-    headers = []
+    """Return a file's stored headers, adding `prefix` to user metadata names.
+
+    An invalid header name would make clients reject the response, so it is only counted, as by AWS.
+    """
+    omitted_names = list_unsendable_names(version.meta)
+    headers = [(b"X-Amz-Missing-Meta", b"%d" % len(omitted_names))] if omitted_names else []
     for name, value in version.meta.items():
+        if name in omitted_names:
+            continue
         if not name.startswith(HTTP_HEADER_PREFIX):
             headers.append((prefix + name.encode(), encode_header_value(value)))
         elif not name.startswith(SYSTEM_META_PREFIX):

@@ -9,7 +9,11 @@ from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.mirrors.s3_client.remote_bucket import Headers, read_etag
 from dynamo.features.mirrors.source_bucket import SourceVersion
 from dynamo.features.s3_client.header_encoding import META, decode_value, is_same_header
-from dynamo.kernel.model.formats.metadata import HTTP_HEADER_PREFIX, visible_meta
+from dynamo.kernel.model.formats.metadata import (
+    HTTP_HEADER_PREFIX,
+    list_unsendable_names,
+    visible_meta,
+)
 from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.record import Version
 from dynamo.rest.write_headers import STORED_HEADERS
@@ -72,6 +76,8 @@ def make_headers(version: Version) -> dict[bytes, bytes]:
     for name, value in visible_meta(version.meta).items():
         prefix = b"" if name.startswith(HTTP_HEADER_PREFIX) else META
         headers[prefix + name.removeprefix(HTTP_HEADER_PREFIX).encode()] = value
+    for name in list_unsendable_names(version.meta):
+        del headers[META + name.encode()]
     headers.pop(LABEL, None)
     clean_headers = {
         name: re.sub("[\r\n\0]", " ", value).strip(" \t") for name, value in headers.items()

@@ -40,6 +40,7 @@ from dynamo.features.mirrors.s3_client.workarounds import (
 from dynamo.features.mirrors.source_bucket import SourceBucketReader, SourceVersion
 from dynamo.features.mirrors.stored_state import MirrorStateStore, SavedUpload
 from dynamo.features.tags.rules import tags_of
+from dynamo.kernel.model.formats.metadata import list_unsendable_names
 from dynamo.kernel.model.formats.parts import PARTS_META
 
 PUT_BYTES_MAX = 5 * 1024**3
@@ -101,6 +102,8 @@ class Uploader:
             headers |= await self.probes.find_encryption_headers(original.key)
         if TAGS in headers and not await self.probes.check_tag_support(original.key):
             self.workarounds.omissions.add("tags")
+        if list_unsendable_names(version.meta):
+            self.workarounds.omissions.add("metadata with an invalid name")
         put_in_parts = partial(self._put_in_parts, source, original, headers, condition)
         even_spans = _split_evenly(version.size)
         spans = await _find_part_ranges(source, original)

@@ -48,9 +48,16 @@ ETAG = re.compile(r"[\w-]{1,80}", re.ASCII)
 _FORBIDDEN_NAME_CHARS = re.compile(rb"[:\x00-\x1f]")
 """A colon would let clients forge internal metadata, such as the author."""
 
+_UNSENDABLE_NAME = re.compile(r"[!#-'*+.^_`|~0-9A-Za-z-]*[^!#-'*+.^_`|~0-9A-Za-z:-]")
+
 
 def is_user_meta_name(name: bytes) -> bool:
     return not _FORBIDDEN_NAME_CHARS.search(name)
+
+
+def list_unsendable_names(meta: Mapping[str, str]) -> list[str]:
+    """Return the names of user metadata that no HTTP header can have. Forms can store them."""
+    return [name for name in meta if _UNSENDABLE_NAME.match(name)]
 
 
 def visible_meta(meta: Mapping[str, str]) -> dict[str, str]:
