@@ -76,6 +76,21 @@ class NullHistoryReview:
         nulls = (original for original in self.originals if original.id == NULL)
         return next(nulls, SourceVersion(self.key, NULL, ABSENT))
 
+    @property
+    def alias(self) -> str:
+        """The id under which the source's present `null` is stored above the history.
+
+        A restored `null` keeps its old position, which the history may have passed. Its new
+        timestamp is used unless that would hide another version.
+        """
+        null = self.null
+        hides_version = any(
+            null.rank < each.rank and each.rank[0] <= null.version.stamp
+            for each in self.originals
+            if not each.version.deleted
+        )
+        return make_alias(self.site, null.rank[0] if hides_version else null.version.stamp)
+
     async def make_plan(self, earlier_null: Reply | None) -> NullHistoryPlan:
         """Review the history. `earlier_null` describes a `null` that an offer would replace."""
         records = {each.id: each for each in self.originals if each.summary.stamp is not None}
@@ -129,7 +144,7 @@ class NullHistoryReview:
             if not (follows_history if entry.is_marker else copy.is_ours and copy.id == NULL):
                 return None
         plan.settled_ids.add(entry.id)
-        if not null.version.deleted and entry.id == make_alias(self.site, null.rank[0]):
+        if not null.version.deleted and entry.id == self.alias:
             plan.needs_alias = True
             return None
         if not null.version.deleted and copy.stamp == null.version.stamp:

@@ -124,8 +124,8 @@ class ClusterSyncBatch:
     _current_ranks: dict[str, Rank] = attrs.field(factory=dict)
     """By key, the rank of the version or delete marker that the target should serve."""
 
-    _aliased_keys: set[str] = attrs.field(factory=set)
-    """The files whose version `null` has an alias on the target."""
+    _aliases: dict[str, tuple[int, str]] = attrs.field(factory=dict)
+    """By key, the timestamp and the alias of a version `null` that has one on the target."""
 
     @property
     def _keeps_earlier_null(self) -> bool:
@@ -246,7 +246,7 @@ class ClusterSyncBatch:
         if plan.marker_stamp or plan.erased_ids:
             await self._delete_history(file, plan)
         if plan.needs_alias:
-            self._aliased_keys.add(file.key)
+            self._aliases[file.key] = review.null.version.stamp, review.alias
         if plan.current_copy_id and self.task != "follow":
             await self._verify_plain_copy(review.null, plan.current_copy_id)
             has_own_null = NULL in file.target_versions and not earlier_null
@@ -281,8 +281,11 @@ class ClusterSyncBatch:
         self._record_mismatch(file.key, Mismatch("extra", is_repaired=True))
 
     def _target_id(self, original: SourceVersion) -> str:
-        is_aliased = original.id == NULL and original.key in self._aliased_keys
-        return make_alias(self.site, original.rank[0]) if is_aliased else original.id
+        if original.id != NULL or original.key not in self._aliases:
+            return original.id
+        stamp, alias = self._aliases[original.key]
+        is_replaced = original.version.stamp != stamp
+        return make_alias(self.site, original.rank[0]) if is_replaced else alias
 
     def _target_version(self, original: SourceVersion) -> str:
         return self._target_id(original) if self.greeting.has_versions else ""
@@ -564,4 +567,5 @@ def _would_replace_content(null: SourceVersion, reply: Reply) -> bool:
     version = null.version
     if version.deleted:
         return reply.is_yours or reply.stamp <= version.stamp
-    return reply.stamp < version.stamp and reply.etag != version.etag
+    is_restored = null.rank[0] < version.stamp  # As `null`, it would stay below the history.
+    return reply.stamp < version.stamp and (reply.etag != version.etag or is_restored)

@@ -8,7 +8,9 @@ from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors import replicator
 from dynamo.features.mirrors.stored_state import MirrorStateStore
 from dynamo.features.versioning import version_changes
+from tests.features.backup.conftest import Operator
 from tests.features.mirrors.test_delete_order import pass_days, protocol  # noqa: F401
+from tests.features.write_table.conftest import backup_folder  # noqa: F401
 from tests.support.sites import VERSIONING, make_sites, settle
 
 # ruff: noqa: F811
@@ -314,3 +316,22 @@ def test_the_marker_that_hides_history_has_the_date_of_the_delete():
     (marker_date,) = there.ask("GET", "/box?versions&prefix=log").texts("DeleteMarker/LastModified")
     (other_date,) = there.ask("GET", "/box?versions&prefix=other").texts("Version/LastModified")
     assert marker_date >= other_date
+
+
+@pytest.mark.parametrize("saved", [(b"1",), (b"1", b"2")])
+def test_a_restored_null_is_served_above_the_history(backup_folder, saved):
+    here, there = make_sites(1, 1)
+    set_versioning(here, "Suspended")
+    mirror = here.mirror_to(there)
+    write(here, *saved)
+    Operator(here).run(f"make {backup_folder}")
+    write(here, b"3")
+    Operator(here).run(f"restore {backup_folder} box --overwrite --yes")
+    settle(here)
+    assert there.contents() == {"log": saved[-1]}
+    require_calm(here, there, mirror, {*saved, b"3"})
+    here.keep_versions()
+    write(here, b"4")
+    count = len(there.history())
+    require_calm(here, there, mirror, {*saved, b"3", b"4"})
+    assert count == len(there.history()) == len(saved) + 3
