@@ -263,14 +263,17 @@ def test_a_file_that_the_store_decompresses_is_copied_as_it_is_stored(cloud, mon
 
 @pytest.mark.parametrize(
     ("owner", "is_decoded"),
-    [("0f" * 32, True), ("", True), (OWNER, False), ("admin-root", False), ("cafe", False)],
+    [
+        *((owner, True) for owner in ("0f" * 32, "0f" * 16, "")),
+        *((owner, False) for owner in (OWNER, "admin-root", "db", "cafe" * 8)),
+    ],
 )
 def test_metadata_is_decoded_only_from_a_store_that_encodes_it(plain, owner, is_decoded):
     encoded = "=?UTF-8?B?S8O2bG4=?="
     plain.minio.is_minio = owner == OWNER
     plain.minio.other_owner = owner
-    plain.minio.root_id = "cafe"
-    plain.key = "cafe", plain.key[1]
+    plain.minio.root_id = "cafe" * 8
+    plain.key = plain.minio.root_id, plain.key[1]
     plain.minio.put("box/a", b"1", x_amz_meta_city=encoded)
     plain.run()
     assert plain.counts("--finish") == {}

@@ -30,7 +30,7 @@ BUCKET_PAGES_MAX = 1000
 _MINIO_OWNER = "02d6176db174dc93cb1b899f7c6078f08654445fe8cf1b6ce98d8855f66bdbf4"
 """The owner of everything in MinIO. A proxy may replace the header `Server`, but not this."""
 
-_CLOUD_OWNER = re.compile("[0-9a-f]*")
+_CLOUD_OWNER = re.compile("([0-9a-f]{32,})?")
 """An account at AWS or R2, or an unknown owner. Garage, SeaweedFS and this store name a user."""
 
 _DOCUMENTS = (
