@@ -30,8 +30,8 @@ from dynamo.kernel.model.formats.versions import NULL, is_delete_marker, stamp_o
 _SERVES_HISTORY = Mismatch(
     "failed",
     reason="The target serves an overwritten or deleted version of this file, and may have its "
-    "last copy. Upload or delete the file again at the source. Or erase that version on the "
-    "target, and run `dynamo mirror resume`.",
+    "last copy. Upload or delete the file again at the source, without a condition. Or erase that "
+    "version on the target, and run `dynamo mirror resume`.",
     refused_bytes=0,
     is_hidden=True,
 )

@@ -22,7 +22,13 @@ from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.coordinator.skipping_scan import TOMBSTONES, DeadKeySkippingScan
 from dynamo.kernel.model.folders import AFTER_COLOCATED, common_prefix_of
-from dynamo.kernel.model.formats.versions import NULL, make_version_id, record_key, stamp_of
+from dynamo.kernel.model.formats.versions import (
+    FOLLOWING_ID_LENGTH,
+    NULL,
+    make_version_id,
+    record_key,
+    stamp_of,
+)
 from dynamo.kernel.model.record import Version
 
 
@@ -128,9 +134,8 @@ async def _find_resume_point(
             # The null version was deleted since the last page. Restart at the file's newest
             # version, because duplicates are safer than omissions.
             return _ResumePoint(key.encode())
-        after = record_key(
-            key, make_version_id(null_order_stamp(null_version, null_stamp_max), SALT_MAX)
-        )
+        last_id = make_version_id(null_order_stamp(null_version, null_stamp_max), SALT_MAX)
+        after = record_key(key, last_id.ljust(FOLLOWING_ID_LENGTH, "f"))
         return _ResumePoint(after.encode(), key, is_latest=False)
     if null_version is not None and null_order_stamp(null_version, null_stamp_max) > stamp_of(
         version_id

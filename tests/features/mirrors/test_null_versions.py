@@ -38,7 +38,7 @@ def test_only_a_delete_by_id_names_its_version(null, properties, erased_stamp):
 
 def test_aliases_are_stable_and_belong_to_one_source():
     alias = make_alias("12ab", 5)
-    assert (alias, make_alias_site("12ab")) == ("fffffffffffffffa980a6c52", "ba21")
+    assert (alias, make_alias_site("12ab")) == ("fffffffffffffffaffffffffffffffff980a6c52", "ba21")
     assert is_alias("12ab", alias)
     others = (make_alias("34cd", 5), make_version_id(5, 1), NULL, "an id of another store")
     assert not any(is_alias("12ab", version_id) for version_id in others)

@@ -6,10 +6,12 @@ import pytest
 
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors import replicator
+from dynamo.features.mirrors.rules.null_versions import make_alias
 from dynamo.features.mirrors.stored_state import MirrorStateStore
 from dynamo.features.versioning import version_changes
 from tests.features.backup.conftest import Operator
 from tests.features.mirrors.test_delete_order import pass_days, protocol  # noqa: F401
+from tests.features.mirrors.test_mirrors import offer
 from tests.features.write_table.conftest import backup_folder  # noqa: F401
 from tests.support.sites import VERSIONING, make_sites, settle
 
@@ -335,3 +337,28 @@ def test_a_restored_null_is_served_above_the_history(backup_folder, saved):
     count = len(there.history())
     require_calm(here, there, mirror, {*saved, b"3", b"4"})
     assert count == len(there.history()) == len(saved) + 3
+
+
+@pytest.mark.parametrize("method", ["PUT", "DELETE"])
+def test_a_conditional_write_is_ordered_above_the_null_that_it_follows(method):
+    here, there = make_sites(1, 1)
+    set_versioning(here, "Suspended")
+    mirror = here.mirror_to(there)
+    write(here, b"1", b"2")
+    here.keep_versions()
+    body = b"3" if method == "PUT" else b""
+    condition = {"If-Match": here.get("log").headers["etag"]}
+    assert here.ask(method, "/box/log", body, condition).status < 300
+    settle(here)
+    require_calm(here, there, mirror, {b"1", b"2", body} - {b""})
+
+
+def test_a_listing_does_not_repeat_an_alias_with_the_position_of_null():
+    (site,) = make_sites(1)
+    site.keep_versions()
+    ids = [make_alias("far", 5), "null"]
+    for version_id in ids:
+        assert offer(site, version_id=version_id, stamp=5, etag="aa").verdict == "stored"
+    assert site.history() == [("file", version_id) for version_id in ids]
+    next_page = site.ask("GET", "/box?versions&key-marker=file&version-id-marker=null")
+    assert (next_page.status, next_page.texts("Version/VersionId")) == (200, [])

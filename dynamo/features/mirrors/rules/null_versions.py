@@ -10,10 +10,13 @@ from __future__ import annotations
 
 from hashlib import blake2b
 
+from dynamo.features.versioning.rules.file_versions import SALT_MAX
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.merge_attributes import REMOVED
 from dynamo.kernel.model.formats.versions import (
     ERASED,
+    FOLLOWING_ID_LENGTH,
+    ID_LENGTH,
     NULL,
     VERSIONING,
     is_version_id,
@@ -38,9 +41,13 @@ def find_erased_stamp(null: Version, properties: BucketProperties) -> int | None
 
 
 def make_alias(site: str, stamp: int) -> str:
-    """Return the id under which a cluster stores a version `null` if it keeps an earlier one."""
+    """Return the id under which a cluster stores a version `null` if it keeps an earlier one.
+
+    Like `null`, it is ordered below all other ids with its timestamp. A conditional write that
+    follows this `null` at the source has such an id.
+    """
     salt = blake2b(f"{site} {stamp}".encode(), digest_size=4).hexdigest()
-    return make_version_id(stamp, int(salt, 16))
+    return make_version_id(stamp, SALT_MAX) + salt.rjust(FOLLOWING_ID_LENGTH - ID_LENGTH, "f")
 
 
 def is_alias(site: str, version_id: str) -> bool:

@@ -51,7 +51,7 @@ ID_LENGTH = 24
 """Length of a version id: a timestamp and a random number, in hex."""
 
 FOLLOWING_ID_LENGTH = ID_LENGTH + _STAMP_DIGITS
-"""Length of the id of a version that was written with a condition."""
+"""Length of the id of a version that was written with a condition, or of a mirror's alias."""
 
 
 def has_versions(properties: BucketProperties) -> bool:
