@@ -38,7 +38,9 @@ def command(
     if session.as_json and (dry_run or not keep):
         session.print_response(response)
         return
-    hosts, other_hosts, choices = preview["hosts"], preview["other_hosts"], preview["choices"]
+    hosts = preview["hosts"]
+    other_hosts = preview["other_hosts"]
+    choices = preview["choices"]
     lines = [
         f"The store of {format_store_name(hosts, other_hosts, choices[0])} collides with that of "
         f"{format_store_name(other_hosts, hosts, choices[1])}.",
@@ -47,8 +49,10 @@ def command(
     ]
     if keep:
         kept_hosts = preview["kept_hosts"]
-        kept = format_store_name(kept_hosts, other_hosts if kept_hosts == hosts else hosts, keep)
-        lines += ["", f"The settings and credentials of {kept} stay."]
+        store_name = format_store_name(
+            kept_hosts, other_hosts if kept_hosts == hosts else hosts, keep
+        )
+        lines += ["", f"The settings and credentials of {store_name} stay."]
         if keep not in kept_hosts:
             lines.append(f"{keep} runs in that store, but has not joined its ring yet.")
         lines += [f"  {effect}" for effect in preview["effects"]]

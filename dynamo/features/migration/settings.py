@@ -161,7 +161,8 @@ class SettingsConverter:
             return
         policy = parse_new_policy(text, self.bucket)
         reasons = [_PUBLIC_POLICY] * policy.is_public
-        reasons += [_DENYING_POLICY] * any(each.effect == "deny" for each in policy.statements)
+        if any(statement.effect == "deny" for statement in policy.statements):
+            reasons.append(_DENYING_POLICY)
         if reasons:
             raise UnsupportedFeature(" ".join(reasons))
 

@@ -85,15 +85,19 @@ class NullHistoryReview:
         """
         null = self.null
         hides_version = any(
-            null.rank < each.rank and each.rank[0] <= null.version.stamp
-            for each in self.originals
-            if not each.version.deleted
+            null.rank < other.rank and other.rank[0] <= null.version.stamp
+            for other in self.originals
+            if not other.version.deleted
         )
         return make_alias(self.site, null.rank[0] if hides_version else null.version.stamp)
 
     async def make_plan(self, earlier_null: Reply | None) -> NullHistoryPlan:
         """Review the history. `earlier_null` describes a `null` that an offer would replace."""
-        records = {each.id: each for each in self.originals if each.summary.stamp is not None}
+        records = {
+            original.id: original
+            for original in self.originals
+            if original.summary.stamp is not None
+        }
         entries = await self.history.list_in_target_order(self.key)
         remaining: list[TargetCopy | None] = [None]  # None stands for anything but history.
         for entry in entries:

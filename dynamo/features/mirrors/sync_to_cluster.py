@@ -171,7 +171,7 @@ class ClusterSyncBatch:
     ) -> list[tuple[FileToSync, SourceVersion]]:
         histories = await gather_in_batches(self._read_versions(file) for file in files)
         if self.greeting.has_versions and versioning_of(self.source.bucket.properties):
-            replies = await self._ask_for_nulls(files, histories)
+            replies = await self._describe_nulls(files, histories)
             histories = await gather_in_batches(
                 self._set_history_aside(file, history, replies.get(file.key))
                 for file, history in zip(files, histories, strict=True)
@@ -198,9 +198,11 @@ class ClusterSyncBatch:
         unknown_ids = sorted(
             filter(is_version_id, file.target_versions - {original.id for original in originals})
         )
-        return originals + [SourceVersion(file.key, each, ABSENT) for each in unknown_ids]
+        return originals + [
+            SourceVersion(file.key, version_id, ABSENT) for version_id in unknown_ids
+        ]
 
-    async def _ask_for_nulls(
+    async def _describe_nulls(
         self, files: Sequence[FileToSync], histories: Sequence[list[SourceVersion]]
     ) -> dict[str, Reply]:
         """Return by key what the target would reply to an offer of the version `null`."""
@@ -225,7 +227,9 @@ class ClusterSyncBatch:
             self._record_result(null, reply)
             return [original for original in originals if original is not null]
         earlier_null = reply if null and reply and _would_replace_content(null, reply) else None
-        has_unknown_ids = any(each.version is ABSENT and each.id != NULL for each in originals)
+        has_unknown_ids = any(
+            original.version is ABSENT and original.id != NULL for original in originals
+        )
         # A change names no target versions, but its delete may concern or expose the history.
         # So may a difference that the audit has found.
         is_delete = (null and null.version.deleted) or not find_newest_live(originals)
@@ -511,8 +515,10 @@ class ClusterSyncBatch:
                 if is_alias(self.site, offer.version_id) == sends_aliases
             }
             if group:
-                answers = await self._post_offers([*group.values()], is_trial=self._is_dry_run)
-                replies.update(zip(group, answers, strict=True))
+                group_replies = await self._post_offers(
+                    [*group.values()], is_trial=self._is_dry_run
+                )
+                replies.update(zip(group, group_replies, strict=True))
         return [replies[index] for index in range(len(offers))]
 
     async def _post_offers(self, offers: list[Offer], *, is_trial: bool) -> list[Reply]:

@@ -69,7 +69,8 @@ class ExportedKey:
     def disable(self, reason: str, doubt: str = "") -> None:
         """Mark the key as disabled. A reason without a doubt prevails."""
         if not (doubt and self.disabled):
-            self.disabled, self.doubt = reason, doubt
+            self.disabled = reason
+            self.doubt = doubt
 
     def assign_deny_all_policy(self, reason: str) -> None:
         """Assign a deny-all policy, since skipping only an unsupported part could widen access."""

@@ -29,7 +29,7 @@ def confirm_moved_date(sync: BucketSync, *, yes: bool) -> None:
             sync.report.warn(message)
         elif yes and is_likely_same_bucket(planned.kept, planned.outdated):
             sync.report.warn(f"{message} Confirmed by --yes.")
-        elif yes or not _ask(f"{sync.name}: {message} Continue?"):
+        elif yes or not _confirm(f"{sync.name}: {message} Continue?"):
             raise Failure(
                 f"{message} No file was changed. To confirm that, run the command on a terminal "
                 f"without --yes. To keep the copies instead: {ABANDON_ADVICE}"
@@ -38,5 +38,5 @@ def confirm_moved_date(sync: BucketSync, *, yes: bool) -> None:
         sync.record_creation_date()
 
 
-def _ask(question: str) -> bool:
-    return sys.stdin.isatty() and click.confirm(escape_control_chars(question), err=True)
+def _confirm(prompt: str) -> bool:
+    return sys.stdin.isatty() and click.confirm(escape_control_chars(prompt), err=True)

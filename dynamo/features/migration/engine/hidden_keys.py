@@ -18,7 +18,7 @@ from dynamo.features.migration.rules.entries import SourceEntry, normalize_etag
 from dynamo.features.migration.rules.inspection import (
     ArchiveReader,
     DriveVersion,
-    IncompleteAnswer,
+    IncompleteResponse,
     VersionHint,
     decrypt_answer,
     key_of,
@@ -137,7 +137,7 @@ class HiddenKeySearch:
                         reason = content[:300].decode(errors="replace").strip().rstrip(".")
                         raise SourceError(f"MinIO could not read a drive: {reason}.")
                     yield name, content
-            except IncompleteAnswer:
+            except IncompleteResponse:
                 raise SourceError("The source broke off the search of its drives.") from None
             except ValueError as error:
                 raise SourceError(f"The source's response {error}.", 200) from None

@@ -98,7 +98,8 @@ class SourceResponse:
         self.status = response.status
         self.raw_headers = dict[bytes, bytes]()
         for text_name, text in response.headers.raw_items():
-            name, value = text_name.lower().encode("latin-1"), text.encode("latin-1")
+            name = text_name.lower().encode("latin-1")
+            value = text.encode("latin-1")
             earlier = self.raw_headers.get(name)
             self.raw_headers[name] = value if earlier is None else b"%b,%b" % (earlier, value)
         self.headers = {_decode(name): _decode(value) for name, value in self.raw_headers.items()}

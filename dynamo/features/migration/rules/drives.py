@@ -37,7 +37,9 @@ class Agreement(NamedTuple):
 
 def compare_drives(states: Sequence[DriveState], set_size: int) -> Agreement:
     """Judge a version that belongs on `set_size` drives. Raise `ValueError` for an invalid lock."""
-    tags, retentions, holds = Counter[str](), Counter[str](), Counter[str]()
+    tags = Counter[str]()
+    retentions = Counter[str]()
+    holds = Counter[str]()
     metas = set()
     for headers, count in states:
         attributes = read_attributes(headers, decode_tags(headers.get("x-amz-tagging", "")).items())

@@ -32,7 +32,7 @@ _FOLDER_SUFFIX = "__XLDIR__"
 _DELETE_MARKER_TYPE = 2
 
 
-class IncompleteAnswer(ValueError):
+class IncompleteResponse(ValueError):
     def __init__(self) -> None:
         super().__init__("is incomplete")
 
@@ -86,7 +86,7 @@ def decrypt_answer(read: Callable[[int], bytes]) -> Iterator[bytes]:
     if head[:1] not in (b"", b"\x01"):
         raise ValueError("has an unknown format")
     if len(head) <= _KEY_BYTES:
-        raise IncompleteAnswer
+        raise IncompleteResponse
     cipher = AESGCM(head[1:])
     tag = cipher.encrypt(bytes(12), b"", None)
     fragment = read(_FRAGMENT_BYTES)
@@ -96,7 +96,7 @@ def decrypt_answer(read: Callable[[int], bytes]) -> Iterator[bytes]:
         try:
             yield cipher.decrypt(nonce, fragment, (b"\x00" if next_fragment else b"\x80") + tag)
         except InvalidTag:
-            raise IncompleteAnswer from None
+            raise IncompleteResponse from None
         if not (fragment := next_fragment):
             return
 
@@ -126,7 +126,7 @@ class ArchiveReader:
 
     def _fill(self) -> None:
         if (piece := next(self._pieces, None)) is None:
-            raise IncompleteAnswer
+            raise IncompleteResponse
         self._buffer += piece
 
     def _take(self, size: int) -> bytes:
