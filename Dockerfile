@@ -2,7 +2,7 @@
 #     docker build --tag dynamo-node .
 # compose.yaml starts three nodes of it.
 
-FROM python:3.11-slim AS build
+FROM python:3.15-slim AS build
 WORKDIR /build
 # The dependencies come first, so that a change of the code does not install them again.
 COPY setup.py pyproject.toml constraints.txt LICENSE ./
@@ -14,7 +14,7 @@ COPY README.md ./
 COPY dynamo dynamo
 RUN /opt/dynamo/bin/pip install --no-cache-dir --no-deps --force-reinstall .
 
-FROM python:3.11-slim
+FROM python:3.15-slim
 COPY --from=build /opt/dynamo /opt/dynamo
 COPY conf/container.yaml /etc/dynamo/node.yaml
 # `dynamo login` writes into HOME, and with a read-only root only the volume is writable.

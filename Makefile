@@ -1,11 +1,9 @@
-# Everything a person or CI does here, from a fresh machine with Python 3.11 and make.
+# Everything a person or CI does here, from a fresh machine with Python 3.15 and make.
 
 SHELL := /bin/sh
 VENV := .venv
 BIN := $(VENV)/bin
 LOWEST := .venv-lowest
-NEWEST := .venv-newest
-NEWEST_PYTHON ?= python3.14
 CLIENTS := .venv-clients
 DEPLOY_TOOLS := .venv-deploy
 RECIPES := .venv-recipes
@@ -46,8 +44,8 @@ unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 # Without compiled files, each node that a test starts compiles all its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help run test test-clients test-long test-newest explore check lint types unit offline live lowest pictures quick sim mutants mutations bench soak clean constraints fuzz package docs
-.PHONY: archives venv reference release test-recipes test-deploy test-containers test-changed test-release test-repetitions test-upgrades install-newest census costs imports style
+.PHONY: help run test test-clients test-long explore check lint types unit offline live lowest pictures quick sim mutants mutations bench soak clean constraints fuzz package docs
+.PHONY: archives venv reference release test-recipes test-deploy test-containers test-changed test-release test-repetitions test-upgrades census costs imports style
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -60,7 +58,7 @@ run: $(NODE_STAMP) ## start three nodes on this machine, as an interactive demo
 	@PYTHONDONTWRITEBYTECODE= $(BIN)/python -m dynamo.demo
 
 # Sets of strings iterate in the same order in each run, so all tests use the same examples.
-explore offline live quick test-changed test-clients test-newest test-upgrades: export PYTHONHASHSEED := 0
+explore offline live quick test-changed test-clients test-upgrades: export PYTHONHASHSEED := 0
 
 # The live tests leave much of the processor idle, and all else runs in those gaps. It is `nice`,
 # so that the nodes get the processor first.
@@ -160,17 +158,6 @@ lowest: $(STAMP) ## all tests with the lowest version of every dependency that s
 		--requirement $(LOWEST)/requirements.txt
 	$(LOWEST)/bin/python -m pytest $(ARGS)
 
-install-newest:
-	@command -v "$(NEWEST_PYTHON)" >/dev/null \
-		|| { echo "make: $(NEWEST_PYTHON) was not found; install it, or set NEWEST_PYTHON" >&2; exit 1; }
-	@$(MAKE) --no-print-directory VENV=$(NEWEST) PYTHON="$(NEWEST_PYTHON)" $(NEWEST)/.installed
-
-test-newest: install-newest ## the storage, configuration and start-up tests on Python 3.14 (NEWEST_PYTHON=PATH)
-	$(NEWEST)/bin/python $(PYTEST) $(BY_FILE) -m "not long" tests/live/test_tap.py \
-		tests/kernel/storage tests/config tests/process tests/runtime \
-		tests/features/disks/test_start.py tests/features/multicore/test_host_components.py \
-		tests/features/deliveries/test_http_client.py
-
 test-clients: $(CLIENTS)/.installed ## real S3 clients against a cluster, over HTTP and TLS (ARGS="-k rclone")
 	$(CLIENTS)/bin/python $(PYTEST) tests/clients -m "not repetition" $(ARGS)
 
@@ -229,7 +216,7 @@ constraints: $(MUTATIONS_STAMP) $(DOCS_STAMP) ## write the versions of all packa
 		$(BIN)/python -m pip freeze --all --exclude pip --exclude-editable; } > constraints.txt
 
 clean: ## remove the environment, caches and the demo's data
-	rm -rf $(VENV) $(LOWEST) $(NEWEST) $(CLIENTS) $(DEPLOY_TOOLS) $(RECIPES) .venv-bench .venv-tools build dist *.egg-info data/n[1-9]* twisted/plugins/dropin.cache
+	rm -rf $(VENV) $(LOWEST) $(CLIENTS) $(DEPLOY_TOOLS) $(RECIPES) .venv-bench .venv-tools build dist *.egg-info data/n[1-9]* twisted/plugins/dropin.cache
 	rm -rf .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache _trial_temp
 	find dynamo tests -type d -name __pycache__ -prune -exec rm -rf {} +
 
@@ -238,13 +225,13 @@ clean: ## remove the environment, caches and the demo's data
 $(NODE_STAMP): setup.py constraints.txt
 	@set -e; \
 	python=; \
-	for candidate in $(PYTHON) python3.11 python3 python3.12 python3.13 python3.14; do \
-		if "$$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; \
+	for candidate in $(PYTHON) python3.15 python3; do \
+		if "$$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null; \
 		then python=$$candidate; break; fi; \
 	done; \
 	if [ -z "$$python" ]; then \
-		echo "make: Python 3.11 or newer is needed and none was found; install it," \
-			"or say where it is: make PYTHON=/path/to/python3.11" >&2; \
+		echo "make: Python 3.15 or newer is needed and none was found; install it," \
+			"or say where it is: make PYTHON=/path/to/python3.15" >&2; \
 		exit 1; \
 	fi; \
 	echo "Installing into $(VENV) with $$($$python --version); this takes a minute..."; \

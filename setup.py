@@ -28,7 +28,7 @@ setup(
     entry_points={
         "console_scripts": ["dynamo=dynamo.cli:main", "twistd=twisted.scripts.twistd:run"]
     },
-    python_requires=">=3.11",
+    python_requires=">=3.15",
     # An upper bound is the next release that may change names which the node uses. Twisted and
     # the libraries for certificates have none, so that their security fixes can be installed.
     install_requires=[
@@ -37,18 +37,17 @@ setup(
         "werkzeug>=3.0.6,<4",
         "treq>=26.7,<27",
         "txaio>=23.6.1,<27",
-        # 1.7 has a wheel for all platforms, which fails on import. 2.1.0 reports false corruption.
-        "lmdb>=1.8.1,!=2.1.0,<4",
-        "msgspec>=0.19,<0.24",
-        "httptools>=0.6.4,<0.10",
+        "lmdb>=3.1,<4",
+        "msgspec>=0.22,<0.24",
+        "httptools>=0.9,<0.10",
         # Others read for minutes on a short header.
         "multipart>=1.2.2,!=1.3.0,<3",
-        "PyYAML>=6.0.2,<7",
-        "blake3>=1.0,<2",
+        "PyYAML>=6.0.4,<7",
+        "blake3>=1.0.11,<2",
         "prometheus-client>=0.21,<1",
-        "attrs>=24.2,<27",
+        "attrs>=26.2,<27",
         "hyperlink>=21.0,<22",
-        "zope.interface>=6.0,<9",
+        "zope.interface>=8.7,<9",
         "cryptography>=45.0.7",
         "pyOpenSSL>=25.2",
         "service-identity>=24.1",
@@ -60,8 +59,6 @@ setup(
         "rich>=13.9,<16",
         # Checksums of chunks and of S3: CRC32C, CRC64NVME and xxHash.
         "awscrt>=0.31.2,<1",
-        # Python has this itself from 3.14 on.
-        "backports.zstd>=1.0,<2; python_version < '3.14'",
     ],
     extras_require={
         "sim": SIM,
@@ -77,7 +74,7 @@ setup(
             "pytest-twisted>=1.14.3",
             "pytest-xdist>=3.8",
             # Other versions draw other examples, and `make test` must be the same everywhere.
-            "hypothesis>=6.177.3,<6.177.4",
+            "hypothesis>=6.179.0,<6.179.1",
             "import-linter>=2.1",
             "mypy>=1.13",
             "mypy-zope>=1.0.8",

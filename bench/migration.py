@@ -232,7 +232,7 @@ def compare_tools(minio: Store, options: Namespace) -> str:
         for step in ("first", "repeat"):
             both = [runs[bucket, step, tool] for tool in TOOLS]
             seconds = [[run.seconds for run in tool_runs] for tool_runs in both]
-            ratios = list(map(truediv, *seconds))
+            ratios = list(map(truediv, *seconds, strict=True))
             requests = [
                 f"{last.requests.total():,} ({last.count_file_requests():,})" for *_, last in both
             ]

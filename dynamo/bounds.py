@@ -5,10 +5,6 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, MutableMapping
 from math import inf
-from typing import TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 def backoff(retries: int, initial_s: float, max_s: float = inf) -> float:
@@ -16,7 +12,7 @@ def backoff(retries: int, initial_s: float, max_s: float = inf) -> float:
     return min(initial_s * 2.0 ** min(retries, 64), max_s)
 
 
-class BoundedMap(MutableMapping[K, V]):
+class BoundedMap[K, V](MutableMapping[K, V]):
     """A mapping that evicts its oldest entries while their total weight exceeds `limit`.
 
     Each entry weighs 1, unless `weigh` is given. Storing a key, or reading it with `touch`, makes

@@ -49,7 +49,7 @@ def shrink(photo: bytes) -> bytes | None:
     """Return the thumbnail as JPEG, or None if the file is not an image."""
     try:
         picture = ImageOps.exif_transpose(Image.open(io.BytesIO(photo))).convert("RGB")
-    except (OSError, ValueError, Image.DecompressionBombError):
+    except OSError, ValueError, Image.DecompressionBombError:
         return None  # A retry would not help, so the event counts as done.
     picture.thumbnail(SIZE)
     small = io.BytesIO()

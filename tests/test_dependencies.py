@@ -30,9 +30,7 @@ def imported() -> set[str]:
                 found |= {alias.name.partition(".")[0] for alias in node.names}
             elif isinstance(node, ast.ImportFrom):
                 found.add((node.module or "").partition(".")[0])
-    # `compression` is a part of Python from 3.14 on, and stands in for `backports` there.
-    unused = "backports" if sys.version_info >= (3, 14) else "compression"
-    return found - set(sys.stdlib_module_names) - {"dynamo", "__future__", unused}
+    return found - set(sys.stdlib_module_names) - {"dynamo", "__future__"}
 
 
 def _plain(name: str) -> str:
@@ -120,8 +118,3 @@ def test_no_private_name_of_a_library_is_imported() -> None:
 def test_only_the_image_needs_its_init_process() -> None:
     needed, tools = requirements()
     assert "dumb-init" in set(map(_plain, tools)) - set(map(_plain, needed))
-
-
-def test_the_release_of_lmdb_that_reports_false_corruption_is_excluded() -> None:
-    (lmdb,) = (Requirement(text) for text in requirements()[0] if _plain(text) == "lmdb")
-    assert list(lmdb.specifier.filter(["2.1.0", "2.1.1"])) == ["2.1.1"]

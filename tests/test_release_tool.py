@@ -40,7 +40,7 @@ FILES = {
     "dynamo/__init__.py": '__version__ = "1.2.0"\n',
     CHART_FILE: "version: 1.2.0\nappVersion: 1.2.0\n",
     CHANGELOG: "## 1.2.0\n\n- New.\n### Checklist\n### Other fixes\n## 1.1.0\n## Earlier\n",
-    "Dockerfile": "FROM python:3.11-slim\n",
+    "Dockerfile": "FROM python:3.15-slim\n",
     "README.md": section("headlines", "| speed | MinIO |\n| --- | --- |\n| PUT | 1.6 |"),
     PAGE: "".join(section(name, f"{name} of dynamo 1.2.0.\n{TIMES}") for name in RETAKEN),
     COMPATIBILITY: "\n## Releases\n\n| 0.9.0 | 09 |\n| 1.0.0 | 10 |\n| 1.1.0 | abcdef12 |\n",

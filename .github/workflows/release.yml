@@ -34,9 +34,10 @@ jobs:
             echo "::error::$GITHUB_REF_NAME is already published. Release a new version."
             exit 1
           fi
-      - uses: actions/setup-python@v6
+      - &python
+        uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - &helm
         uses: azure/setup-helm@v5
         with:
@@ -62,6 +63,7 @@ jobs:
       ARCH: ${{ matrix.arch }}
     steps:
       - *checkout
+      - *python
       - name: Build the image, and store a file through it
         run: |
           docker build --tag "dynamo-node:$ARCH" \

@@ -22,7 +22,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [test, offline, live, upgrades, clients, containers, newest, docs, repetitions]
+        stage: [test, offline, live, upgrades, clients, containers, docs, repetitions]
         dependencies: [pinned, newest]
         exclude:
           - stage: ${{ contains('push pull_request', github.event_name) && github.ref_type != 'tag' && 'repetitions' || '' }}
@@ -34,10 +34,6 @@ jobs:
         uses: actions/checkout@v6
         with:
           fetch-depth: 0 # The upgrade tests run earlier releases.
-      - &python
-        uses: actions/setup-python@v6
-        with:
-          python-version: "3.11"
       - uses: mamba-org/setup-micromamba@v3
       # Some tests mount file systems, which requires root.
       - run: sudo env "PATH=$PATH" "CONSTRAINTS=$CONSTRAINTS" .ci/run ${{ matrix.stage }}
@@ -58,7 +54,6 @@ jobs:
         job: [seeds, explore, mutations, benchmarks]
     steps:
       - *checkout
-      - *python
       - uses: mamba-org/setup-micromamba@v3
       - run: sudo env "PATH=$PATH" .ci/weekly ${{ matrix.job }}
 
@@ -69,7 +64,6 @@ jobs:
     timeout-minutes: 20
     steps:
       - *checkout
-      - *python
       - uses: mamba-org/setup-micromamba@v3
       - uses: actions/download-artifact@v8
         with:

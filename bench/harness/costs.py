@@ -13,7 +13,7 @@ import statistics
 import time
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, TypeVar
+from typing import Any
 
 from bench.harness.clients import Result, Spec, finish_clients, start_clients
 from bench.harness.nodes import Process, busy_seconds
@@ -27,9 +27,6 @@ OTHERS_MAX = 0.1
 
 RATE_SHARE = 0.5
 """The usual fixed rate, as a part of the rate that 32 waiting clients reach."""
-
-K = TypeVar("K", bound=Hashable)
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -73,7 +70,7 @@ class Workload:
         return cost
 
 
-def take_turns(loads: Mapping[K, Callable[[], T]], turns: int) -> dict[K, list[T]]:
+def take_turns[K: Hashable, T](loads: Mapping[K, Callable[[], T]], turns: int) -> dict[K, list[T]]:
     """Run each load so many times, in the order A B B A A B. Return the costs of each."""
     costs: dict[K, list[T]] = {name: [] for name in loads}
     for turn in range(turns):

@@ -61,7 +61,7 @@ def ask(
         connection.request(method, path, body, headers)
         response = connection.getresponse()
         return response.status, response.read()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return 0, b""
     finally:
         connection.close()

@@ -14,7 +14,6 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from bench.harness.balancer import running_balancer
 from bench.harness.clusters import running_cluster, scratch_folder
@@ -45,8 +44,6 @@ VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConf
 
 INSIDE = "BENCH_HAS_NAMESPACE"
 CLIENT_TOOLS = ("haproxy", "wrk", "curl", "openssl")
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -166,13 +163,13 @@ class Store:
         return text, answer.headers.get("ETag", "")
 
 
-def patiently(action: Callable[[], T]) -> T:
+def patiently[T](action: Callable[[], T]) -> T:
     """Try something until a server that starts is ready for it."""
     deadline = time.monotonic() + START_S
     while True:
         try:
             return action()
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             if time.monotonic() > deadline:
                 raise
             time.sleep(0.5)

@@ -216,7 +216,7 @@ def _check_certificate(config: Config, now: float) -> Iterator[CheckResult]:
                 identity.verify_certificate_ip_address(certificate, host)
             except ValueError:
                 identity.verify_certificate_hostname(certificate, host)
-        except (CertificateError, VerificationError, ValueError):
+        except CertificateError, VerificationError, ValueError:
             yield CheckResult(
                 "note",
                 f"tls.cert does not cover the advertised address {escape_control_chars(host)}.",
@@ -247,7 +247,7 @@ def _check_seeds(config: Config) -> Iterator[CheckResult]:
     for seed in seeds:
         try:
             socket.create_connection((seed.host, seed.port), CONNECT_S).close()
-        except (socket.gaierror, UnicodeError):
+        except socket.gaierror, UnicodeError:
             unresolved_seeds.append(str(seed))
         except OSError:
             unreachable_seeds.append(str(seed))

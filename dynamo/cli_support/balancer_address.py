@@ -37,6 +37,6 @@ def find_balancer_s3_url(session: Session, node_addresses: Iterable[str]) -> str
     client = NodeClient(NodeList(s3_url, None), session.timing, Login(s3_url, ca=session.login.ca))
     try:
         response = client.get_once("/")
-    except (Failure, NetworkError):
+    except Failure, NetworkError:
         return None
     return s3_url if "X-Amz-Request-Id" in response.headers else None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import click
 
@@ -13,8 +13,6 @@ from dynamo.client.paths import StoredPath, list_pages
 
 SCHEME = "s3://"
 """The optional prefix of a path in the store, as in other S3 tools."""
-
-T = TypeVar("T")
 
 
 def parse_path(text: str) -> StoredPath:
@@ -43,7 +41,7 @@ def list_folder(client: NodeClient, path: StoredPath) -> Iterator[dict[str, Any]
         yield from response.json()["objects"]
 
 
-class Probe(Generic[T]):
+class Probe[T]:
     """A request that only finds out what a path is, and that the client may be refused.
 
     Permissions for the file `a` and the folder `a/` are independent, and so are those to read, list

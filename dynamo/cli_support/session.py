@@ -95,7 +95,7 @@ class Session:
         """The nodes' CA, read over a verified connection. A load balancer may have another one."""
         try:
             return str(self.client().get_once("/v1/secret/ca").json().get("ca", ""))
-        except (OSError, Failure):
+        except OSError, Failure:
             return ""  # The user's own CA may be enough.
 
     def _client(self, nodes: NodeList, read_timeout_s: float, advice: ErrorAdvice) -> NodeClient:

@@ -5,14 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from threading import Lock, Thread
-from typing import TypeVar
-
-T = TypeVar("T")
 
 CONCURRENT_CALLS = 8
 
 
-def run_calls(calls: Sequence[Callable[[], T]]) -> list[Future[T]]:
+def run_calls[T](calls: Sequence[Callable[[], T]]) -> list[Future[T]]:
     """Make calls in parallel, and return their outcomes. An error does not stop the others."""
     outcomes = [Future[T]() for _ in calls]
 
@@ -26,7 +23,7 @@ def run_calls(calls: Sequence[Callable[[], T]]) -> list[Future[T]]:
     return outcomes
 
 
-def run_in_threads(
+def run_in_threads[T](
     items: Iterable[T], make_worker: Callable[[], Callable[[T], object]], thread_count: int
 ) -> None:
     """Process `items` in parallel, consuming them lazily, and wait for completion.

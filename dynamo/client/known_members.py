@@ -91,5 +91,5 @@ class MemberCache:
                 )
                 for url, fields in document.items()
             }
-        except (OSError, ValueError, TypeError, KeyError, AttributeError):
+        except OSError, ValueError, TypeError, KeyError, AttributeError:
             return {}

@@ -253,7 +253,7 @@ class Client:
         offset: int = 0,
         length: int | None = None,
         r: Quorum = None,
-    ) -> Generator[bytes, None, None]:
+    ) -> Generator[bytes]:
         """Yield a file of any size in blocks. A broken download resumes on the next node.
 
         Read at most `length` bytes from `offset` on. A negative offset counts from the end.

@@ -122,7 +122,7 @@ def _tls_context(ca: str, cluster_ca: str) -> SSLContext:
         context.load_default_certs()
     try:
         context.load_verify_locations(cadata=ca + cluster_ca)
-    except (SSLError, ValueError):
+    except SSLError, ValueError:
         raise Failure(
             "The certificate authority is damaged. Copy secrets/ca.pem from a node's data "
             "directory again.",
@@ -145,7 +145,7 @@ def read_login() -> Login:
         with open(path, "rb") as file:
             document = json.loads(file.read(FILE_BYTES_MAX))
         return Login(**{name: str(document.get(name, "")) for name in Login._fields})
-    except (OSError, ValueError, AttributeError):
+    except OSError, ValueError, AttributeError:
         return NO_LOGIN
 
 

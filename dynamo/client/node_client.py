@@ -17,7 +17,7 @@ from functools import partial
 from http.client import HTTPMessage
 from io import BytesIO
 from math import inf
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 from dynamo.client.attempts import RetryState
@@ -38,7 +38,6 @@ from dynamo.text.phrases import escape_control_chars
 if TYPE_CHECKING:
     from dynamo.client.transport import StreamedResponse
 
-T = TypeVar("T")
 
 READ_TIMEOUT_S = 15.0
 """The read timeout for a silent node. A busy one gets `QUEUE_S` more."""
@@ -59,7 +58,7 @@ _ACCEPT_JSON = {"Accept": "application/json"}
 
 _UNKNOWN_OUTCOME = "The request may have been carried out. Check that before you repeat it."
 
-ResponseReader = Callable[["StreamedResponse"], T]
+type ResponseReader[T] = Callable[[StreamedResponse], T]
 BodyFactory = Callable[[], Iterable[bytes]]
 
 
@@ -212,7 +211,7 @@ class NodeClient:
         headers = self._auth_header(node, path)
         return read_all(self._pools.send(node, "GET", path, headers, None, self._read_timeout_s))
 
-    def exchange(
+    def exchange[T](
         self,
         method: str,
         target: str,
@@ -518,5 +517,5 @@ def _json_field(response: NodeAnswer, name: str) -> str:
     """Return a field of a JSON response, or "" if it is missing."""
     try:
         return str(json.loads(response.body).get(name) or "")
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         return ""

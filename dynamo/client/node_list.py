@@ -113,7 +113,7 @@ class NodeList:
                 [member["api"] for member in members],
                 advertised_address,
             )
-        except (KeyError, TypeError, AttributeError):
+        except KeyError, TypeError, AttributeError:
             return
 
     def learn_addresses(self, access: Any, cluster_id: str) -> None:
@@ -121,7 +121,7 @@ class NodeList:
         try:
             addresses = list(access["nodes"])
             self._set_members(str(access["cluster"]), cluster_id, addresses, addresses[0])
-        except (KeyError, TypeError, IndexError):
+        except KeyError, TypeError, IndexError:
             return
 
     def _set_members(

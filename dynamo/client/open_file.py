@@ -29,7 +29,7 @@ class OpenFile(BufferedReader):
         self.headers = stored_headers(download.headers)
         """The headers stored with the file, with names in lower case, and values in Latin-1."""
 
-    def blocks(self) -> Generator[bytes, None, None]:
+    def blocks(self) -> Generator[bytes]:
         """Yield the rest in blocks, and close the file. The file itself iterates over lines."""
         with self:
             while block := self.read1(BLOCK_BYTES):

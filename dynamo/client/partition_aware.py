@@ -165,7 +165,7 @@ class PartitionAwareClient(BalancedClient):
         except NetworkError:
             self.fail_over(url)
             return None
-        except (Failure, msgspec.DecodeError, UnicodeDecodeError):
+        except Failure, msgspec.DecodeError, UnicodeDecodeError:
             return None
         self._responded_at[url] = self.timing.now()
         if latest_ring is not None and latest_ring.version == ring.version:

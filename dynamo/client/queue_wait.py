@@ -8,9 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from socket import socket
-from typing import Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Protocol
 
 QUEUE_S = 75.0
 """How much longer than its read timeout a request waits for a busy node. The sum exceeds the
@@ -37,7 +35,7 @@ class RequestTimeoutExtender:
         self._node = node
         self._now = now
 
-    def run(self, sock: socket, operation: Callable[[], T], timeout_s: float) -> T:
+    def run[T](self, sock: socket, operation: Callable[[], T], timeout_s: float) -> T:
         """Repeat one `send` or `recv` until the node has been silent for `timeout_s`."""
         deadline = self._now() + timeout_s
         final_deadline = deadline + QUEUE_S

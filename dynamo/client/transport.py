@@ -179,7 +179,7 @@ class _Connection(HTTPConnection):
                 sent_bytes = queue_wait.run(self.sock, send, self.timeout) if queue_wait else send()
                 self._sent_bytes += sent_bytes
                 view = view[sent_bytes:]
-        except (ConnectionError, SSLError):
+        except ConnectionError, SSLError:
             self._is_interrupted = True
             raise BrokenPipeError from None  # After this error, urllib3 reads the response.
 

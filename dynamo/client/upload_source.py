@@ -70,7 +70,7 @@ class FileSource:
         """Return the size without reading, or 0. Files such as those in /sys state a wrong one."""
         try:
             self._file.seek(0, os.SEEK_END)
-        except (OSError, ValueError, TypeError, NotImplementedError):
+        except OSError, ValueError, TypeError, NotImplementedError:
             return 0
         return max(0, int(self._file.tell()) - self._start)
 

@@ -60,7 +60,7 @@ def _cgroup_folders(root: Path, controller: str) -> Iterator[Path]:
     """Yield the directories of this process's cgroups and their ancestors."""
     try:
         lines = (root / "proc/self/cgroup").read_text().splitlines()
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return
     for _, controllers, path in (line.split(":", 2) for line in lines):
         # cgroup v1 has one hierarchy per controller; v2 has a single unnamed one.

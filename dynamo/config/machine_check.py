@@ -44,7 +44,7 @@ def check_usable(config: Config, source: str, environ: Mapping[str, str] = {}) -
             _test_bind(listen[key], socket.SOCK_STREAM)
             if key == "cluster":
                 _test_bind(listen[key], socket.SOCK_DGRAM)
-        except (socket.gaierror, UnicodeError):
+        except socket.gaierror, UnicodeError:
             problem = f"{address.host} has no IP address; correct the name or use an IP address"
             refusal = ConfigError(f"listen.{key}", f"{problem}, e.g. 127.0.0.1")
             raise add_error_location(refusal, source, environ) from None
@@ -62,7 +62,7 @@ def is_address_free(address: Address) -> bool:
     try:
         _test_bind(address, socket.SOCK_STREAM)
         _test_bind(address, socket.SOCK_DGRAM)
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         return False
     return True
 

@@ -11,7 +11,6 @@ import ssl
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection, HTTPException
-from typing import TypeVar
 
 import attrs
 
@@ -21,8 +20,6 @@ from dynamo.kernel.wire.member_certificates import member_common_name
 TIMEOUT_S = 3.0
 SEEDS_MAX = 16
 RESPONSE_BYTES_MAX = 1024 * 1024
-
-T = TypeVar("T")
 
 
 @attrs.frozen
@@ -72,7 +69,7 @@ def _fetch_hello_field(seed: Address, field: str) -> str | None:
     status, body = _http_get(seed, "/peer/hello")
     try:
         return str(json.loads(body)[field]) if status == 200 else None
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
 
 
@@ -89,11 +86,11 @@ def _fetch_certificate(seed: Address, context: ssl.SSLContext) -> bytes:
     try:
         with socket.create_connection(seed, TIMEOUT_S) as tcp, context.wrap_socket(tcp) as tls:
             return tls.getpeercert(binary_form=True) or b""
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return b""
 
 
-def _probe_all(seeds: Iterable[Address], probe: Callable[[Address], T]) -> list[T]:
+def _probe_all[T](seeds: Iterable[Address], probe: Callable[[Address], T]) -> list[T]:
     with ThreadPoolExecutor(SEEDS_MAX) as threads:
         return list(threads.map(probe, list(seeds)[:SEEDS_MAX]))
 
@@ -111,7 +108,7 @@ def _probe_seed(seed: Address, cluster_name: str) -> SeedProbeResult:
         return SeedProbeResult(
             True, is_open, is_open and allows_anonymous_access(Address.parse(member["api"]))
         )
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return SeedProbeResult(is_running=status is not None)
 
 
@@ -125,7 +122,7 @@ def _http_get(address: Address, path: str) -> tuple[int | None, bytes]:
         connection.request("GET", path)
         response = connection.getresponse()
         return response.status, response.read(RESPONSE_BYTES_MAX)
-    except (OSError, HTTPException, UnicodeError):
+    except OSError, HTTPException, UnicodeError:
         return status, b""
     finally:
         connection.close()

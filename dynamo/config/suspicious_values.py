@@ -150,7 +150,7 @@ def _find_scalar_typo(config: Config, key: str, value: yaml.ScalarNode) -> str:
     if key == "node.data_dir" and yaml_type == "str" and not value.value:
         return "is empty, which means the directory of this file; name a directory"
     if yaml_type == "null":
-        following_text = (start.buffer or "")[start.pointer : start.pointer + 80]
+        following_text = (start.buffer or "")[start.pointer :][:80]
         is_lost = is_secret(key) and re.match(r" #[^\s#]|&", following_text)
         return "begins with # or &, so YAML reads no value; put it in quotes" if is_lost else ""
     if value.style not in (None, '"'):

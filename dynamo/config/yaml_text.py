@@ -126,7 +126,7 @@ def parse_yaml(text: str) -> tuple[Mapping[Any, Any], dict[str, SettingLocation]
     except yaml.reader.ReaderError as error:
         problem = f"has the invisible character U+{error.character:04X}; type the line again"
         raise ConfigError("", problem, line=text.count("\n", 0, error.position) + 1) from None
-    except (ValueError, LookupError, RecursionError):
+    except ValueError, LookupError, RecursionError:
         problem = "has a value that cannot be read; compare it with conf/node.yaml"
         raise ConfigError("", problem) from None
     if values is None:
@@ -172,7 +172,7 @@ def parse_yaml_value(text: str) -> object:
     """Parse one YAML value. Invalid YAML is returned as a string."""
     try:
         return yaml.load(text, _Loader)
-    except (yaml.YAMLError, ValueError, LookupError, RecursionError):
+    except yaml.YAMLError, ValueError, LookupError, RecursionError:
         return text
 
 

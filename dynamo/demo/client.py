@@ -42,7 +42,7 @@ class DemoResponse:
         """Return a field of the JSON in the body, or "" if there is none."""
         try:
             return json.loads(self.body)[name]
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             return ""
 
 

@@ -173,7 +173,7 @@ def read_chain(data: bytes) -> str:
     text = read_certificates(data)
     try:
         x509.load_pem_x509_certificates(text.encode())
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         raise ValueError("has a certificate that is damaged; copy it again") from None
     return text
 
@@ -184,7 +184,7 @@ def _read_key(data: bytes) -> str:
         load_pem_private_key(text.encode(), None)
     except UnsupportedAlgorithm:
         raise ValueError("has an unsupported key type; use RSA, P-256 or Ed25519") from None
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise ValueError("has a private key that is damaged; copy it again") from None
     return text
 

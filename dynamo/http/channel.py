@@ -585,7 +585,7 @@ class Channel(ResponseChannel):
         if self._body_decoder is not None:
             try:
                 has_ended = has_ended or self._body_decoder.receive(data)[1] is not None
-            except (BadRequest, TooLarge):
+            except BadRequest, TooLarge:
                 has_ended = True
         if has_ended:
             self._close()

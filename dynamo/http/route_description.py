@@ -12,15 +12,12 @@ The handler's name becomes the operation id, and its docstring the public descri
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from types import MappingProxyType
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import attrs
 from msgspec import Meta
 
 from dynamo.errors import DynamoError
-
-Handler = TypeVar("Handler", bound=Callable[..., Any])
 
 Tag = Literal[
     "Forms",
@@ -61,7 +58,7 @@ FILE_DELETE = "Each deleted file has an entry of its own."
 """Common reasons why a route is not audited as a change."""
 
 _ATTRIBUTE = "operation"
-_NO_PARAMETERS: ParameterTypes = MappingProxyType({})
+_NO_PARAMETERS: ParameterTypes = frozendict()
 
 
 def documented(annotation: Any, description: str, **constraints: Any) -> Any:
@@ -110,7 +107,7 @@ class RouteDescription:
     """Route-specific errors. A bucket in the path implies `NoSuchBucket`. For a class without a
     fixed code, pass an instance."""
 
-    error_headers: Mapping[int, ParameterTypes] = MappingProxyType({})
+    error_headers: Mapping[int, ParameterTypes] = frozendict()
 
     required_query: Sequence[str] = ()
     """The names in `query` without which the handler refuses a request."""
@@ -127,7 +124,7 @@ class RouteDescription:
     unaudited: str = ""
     """Why requests are not audited as changes. A route with a safe method needs no reason."""
 
-    def __call__(self, handler: Handler) -> Handler:
+    def __call__[Handler: Callable[..., Any]](self, handler: Handler) -> Handler:
         setattr(handler, _ATTRIBUTE, self)  # Klein copies it to the endpoint.
         return handler
 

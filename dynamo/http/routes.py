@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from klein import Klein
 from twisted.python.failure import Failure
 from werkzeug.routing import BaseConverter
-
-Handler = TypeVar("Handler", bound=Callable[..., Any])
 
 
 class RestOfPathConverter(BaseConverter):
@@ -66,5 +64,7 @@ class ApiRoutes(Klein):
 
     if TYPE_CHECKING:
 
-        def route(self, url: str, **options: Any) -> Callable[[Handler], Handler]:  # type: ignore[override]
+        def route[Handler: Callable[..., Any]](
+            self, url: str, **options: Any
+        ) -> Callable[[Handler], Handler]:  # type: ignore[override]
             """Widen Klein's type annotation so that handlers may return an `HttpResponse`."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable
 from math import inf
-from typing import Generic, TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -13,8 +12,6 @@ from twisted.internet.interfaces import IReactorTime
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, documented
 from dynamo.runtime.single_flight import SingleFlight
-
-T = TypeVar("T")
 
 AGE_MAX_S = 15
 
@@ -31,7 +28,7 @@ def read_max_age(request: Request) -> int:
     return min(int(match[1]), AGE_MAX_S) if match else 0
 
 
-class SharedResult(Generic[T]):
+class SharedResult[T]:
     """The last result of a computation. Its age counts from the start of that computation."""
 
     def __init__(self, clock: IReactorTime, compute: Callable[[], Awaitable[T]]) -> None:

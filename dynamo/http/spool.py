@@ -10,7 +10,7 @@ import os
 import tempfile
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import IO, TypeVar
+from typing import IO
 
 import attrs
 from blake3 import blake3
@@ -21,8 +21,6 @@ from twisted.python.failure import Failure
 from dynamo.errors import Overloaded
 from dynamo.runtime.byte_source import LARGE_READ
 from dynamo.runtime.worker_threads import Executor
-
-T = TypeVar("T")
 
 SLOT_BYTES = LARGE_READ
 """Maximum bytes spilled per upload."""
@@ -116,7 +114,7 @@ class Spool:
             file, self._file = self._file, None
             self._in_thread(file.close).addErrback(lambda _: None)
 
-    def _run_in_thread(self, slot: SpoolSlot, call: Callable[[int], T]) -> Deferred[T]:
+    def _run_in_thread[T](self, slot: SpoolSlot, call: Callable[[int], T]) -> Deferred[T]:
         """Run `call(fd)` in a thread, holding the slot until it returns, even if cancelled.
 
         Otherwise a late write could overwrite another upload's data.

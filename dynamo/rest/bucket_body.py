@@ -52,7 +52,7 @@ def _read_fields(body: bytes) -> dict[str, object]:
     """Return the fields of a JSON object or a form. A list, in JSON or S3's XML, names keys."""
     try:
         document = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         if b"<Key>" in body or body.lstrip().startswith(b"["):
             return {"keys": body}
         # Malformed JSON and multipart forms still show their field names.

@@ -82,7 +82,7 @@ def parse_date(text: str) -> int | None:
         if parsed is None or parsed[9]:
             return None
         return int(datetime(*parsed[:6], tzinfo=UTC).timestamp())
-    except (ValueError, OverflowError, IndexError, TypeError):
+    except ValueError, OverflowError, IndexError, TypeError:
         return None
 
 

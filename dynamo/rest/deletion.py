@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from dynamo.errors import ClientLeft, DynamoError, NoSuchBucket
 from dynamo.http.request import Request
@@ -18,10 +18,8 @@ from dynamo.runtime.outcomes import gather_in_batches
 LISTED_FILES_MAX = 1000
 LIST_BYTES_MAX = 4 * 1024 * 1024
 
-T_co = TypeVar("T_co", covariant=True)
 
-
-class ListedFile(Protocol[T_co]):
+class ListedFile[T](Protocol):
     """An entry in the list of a bulk delete."""
 
     @property
@@ -31,7 +29,7 @@ class ListedFile(Protocol[T_co]):
     def version_id(self) -> str:
         """The object version to delete for good, or ""."""
 
-    async def delete(self) -> T_co:
+    async def delete(self) -> T:
         """Authorize the delete of this file, and carry it out."""
 
 
@@ -60,15 +58,15 @@ def delete_file(
     )
 
 
-async def delete_listed_files(
-    request: Request, bucket: str, files: Sequence[ListedFile[T_co]]
-) -> list[T_co | DynamoError]:
+async def delete_listed_files[T](
+    request: Request, bucket: str, files: Sequence[ListedFile[T]]
+) -> list[T | DynamoError]:
     """Delete and audit each file, and return its result or its error.
 
     Only a missing bucket, a disconnected client or a bug stops the remaining files.
     """
 
-    async def delete(file: ListedFile[T_co]) -> T_co | DynamoError:
+    async def delete(file: ListedFile[T]) -> T | DynamoError:
         try:
             with request.record_deletion(bucket, file.key, file.version_id):
                 return await file.delete()

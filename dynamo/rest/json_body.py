@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import cache
 from types import UnionType
-from typing import Annotated, Any, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, Union, get_args, get_origin
 
 import msgspec
 from msgspec import inspect
@@ -44,7 +44,6 @@ LENIENT_BYTES_MAX = 2 * 1024 * 1024
 
 MESSAGE_CHARS_MAX = 200
 
-T = TypeVar("T")
 
 _list_fields: Callable[[Any], tuple[msgspec.structs.FieldInfo, ...]] = cache(msgspec.structs.fields)
 
@@ -61,7 +60,7 @@ _PLAIN_CHOICES: dict[type, list[str]] = {
 }
 
 
-async def read_json(
+async def read_json[T](
     request: Request,
     body_type: type[T],
     bytes_max: int = BODY_BYTES_MAX,
@@ -88,7 +87,7 @@ async def read_json(
     return content
 
 
-def decode_body(
+def decode_body[T](
     body: bytes, body_type: type[T], code: str = "bad_body", coercion: Coercion | None = None
 ) -> T:
     """Decode JSON into a struct, or raise a descriptive `BadRequest` with `code`.
@@ -172,7 +171,7 @@ def _describe_entry_error(
     for place, entry in entries.items() if isinstance(entries, dict) else enumerate(entries):
         try:
             decoder.decode(msgspec.json.encode(entry))
-        except (msgspec.ValidationError, RecursionError):
+        except msgspec.ValidationError, RecursionError:
             return _describe_validation_error(entry, entry_type, f"{path}[{_format_value(place)}]")
     return f"{path} has an invalid entry. Compare it with /openapi.json."
 

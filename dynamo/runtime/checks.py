@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
 from dynamo.log import make_logger
-
-T = TypeVar("T")
 
 log = make_logger()
 
@@ -27,7 +24,7 @@ class CheckRunner:
 
     _retries: dict[str, Callable[[], object]] = attrs.field(factory=dict, init=False)
 
-    def run(self, name: str, check: Callable[[], T]) -> T | None:
+    def run[T](self, name: str, check: Callable[[], T]) -> T | None:
         """Return the result of a check, or None if it fails."""
         try:
             result = check()
@@ -37,7 +34,7 @@ class CheckRunner:
         self._record_success(name)
         return result
 
-    def collect(self, name: str, check: Callable[[], Iterable[T]]) -> list[T]:
+    def collect[T](self, name: str, check: Callable[[], Iterable[T]]) -> list[T]:
         """Return what a check yields until it ends or fails."""
         results: list[T] = []
 

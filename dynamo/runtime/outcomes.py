@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Coroutine, Iterable
 from itertools import islice
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, ensureDeferred
 
-T = TypeVar("T")
 
-
-async def gather_results(work: Iterable[Deferred[T] | Coroutine[Any, Any, T]]) -> list[T]:
+async def gather_results[T](work: Iterable[Deferred[T] | Coroutine[Any, Any, T]]) -> list[T]:
     """Wait until all work has ended. Return the results, or raise the first error in order."""
     outcomes = await _start_all(work)
     for succeeded, result in outcomes:
@@ -20,7 +18,7 @@ async def gather_results(work: Iterable[Deferred[T] | Coroutine[Any, Any, T]]) -
     return [result for _, result in outcomes]
 
 
-async def gather_in_batches(
+async def gather_in_batches[T](
     work: Iterable[Coroutine[Any, Any, T]], batch_size: int = 64
 ) -> list[T]:
     """Run coroutines in concurrent batches of `batch_size`. Stop after the first batch with an

@@ -1,7 +1,7 @@
 """Tests of paths that distinguish "absent" from "cannot tell".
 
-`os.path.exists` and its relatives return False for every error, as those of `Path` do from Python
-3.14 on, and `glob` skips what it cannot read. An unreadable store would then pass for a new one.
+`os.path.exists` and its relatives return False for every error, as those of `Path` do, and `glob`
+skips what it cannot read. An unreadable store would then pass for a new one.
 
 These functions raise `OSError` instead. A caller that must continue gives the safe result as
 `if_unknown`.

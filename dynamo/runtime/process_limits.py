@@ -48,7 +48,7 @@ def raise_open_files() -> int:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (target_limit, hard_limit))
             return target_limit
-        except (ValueError, OSError):
+        except ValueError, OSError:
             pass  # Some systems enforce a lower hard limit than they report.
     return OPEN_FILES if soft_limit == resource.RLIM_INFINITY else soft_limit
 

@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
-K = TypeVar("K")
-T = TypeVar("T")
 
-
-class SingleFlight(Generic[K, T]):
+class SingleFlight[K, T]:
     """The computations in progress, by key. Results are not cached."""
 
     def __init__(self) -> None:

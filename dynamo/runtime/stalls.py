@@ -10,11 +10,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from functools import wraps
-from typing import ParamSpec
 
 from dynamo.log import make_logger
-
-P = ParamSpec("P")
 
 LIMIT_S = 0.010
 LOGGED_S = 0.1
@@ -66,7 +63,7 @@ class ReactorStallMonitor:
 watch = ReactorStallMonitor()
 
 
-def timed(function: Callable[P, None]) -> Callable[P, None]:
+def timed[**P](function: Callable[P, None]) -> Callable[P, None]:
     """Decorate a function to report slow calls. Only the outermost timed call is measured."""
 
     @wraps(function)

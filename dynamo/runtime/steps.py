@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -11,16 +10,13 @@ from twisted.internet.task import deferLater
 
 STEP_ITEMS = 256
 
-T = TypeVar("T")
-R = TypeVar("R")
-
 
 def yield_to_reactor(clock: IReactorTime) -> Deferred[None]:
     """Return a Deferred that fires after the reactor has handled the pending I/O."""
     return deferLater(clock, 0)
 
 
-async def map_in_steps(
+async def map_in_steps[T, R](
     clock: IReactorTime, function: Callable[[T], R], items: Sequence[T]
 ) -> list[R]:
     """Apply a function to all items, and yield to the reactor after every `STEP_ITEMS`."""

@@ -9,12 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import attrs
 from twisted.internet.defer import Deferred
-
-T = TypeVar("T")
 
 WORK = ":work"
 """The latency category for CPU time and for waits that are not tracked separately."""
@@ -83,12 +81,12 @@ class _NamedWait:
     category: str
     timeline: RequestTimeline
 
-    def end(self, result: T) -> T:
+    def end[T](self, result: T) -> T:
         self.timeline.end(self)
         return result
 
 
-def track_wait(category: str, deferred: Deferred[T]) -> Deferred[T]:
+def track_wait[T](category: str, deferred: Deferred[T]) -> Deferred[T]:
     """Return `deferred`, charging the wait for it to `category` of the current request."""
     timeline = current.get()
     if timeline is not None:

@@ -14,7 +14,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from queue import SimpleQueue
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IReactorFromThreads
@@ -24,8 +24,6 @@ from dynamo.errors import NotReady
 from dynamo.runtime.blocked_threads import IoWaits, read_io_wait
 from dynamo.runtime.stalls import timed
 
-T = TypeVar("T")
-
 LARGE_BYTES = 256 * 1024
 """Minimum buffer size for which hashing is offloaded to a thread. The handoff costs about as much
 CPU as hashing a smaller buffer."""
@@ -34,10 +32,10 @@ CPU as hashing a smaller buffer."""
 class Executor(Protocol):
     """An executor: runs a blocking call and returns a Deferred with its result."""
 
-    def __call__(self, call: Callable[[], T], /) -> Deferred[T]: ...
+    def __call__[T](self, call: Callable[[], T], /) -> Deferred[T]: ...
 
 
-def run_inline(call: Callable[[], T], /) -> Deferred[T]:
+def run_inline[T](call: Callable[[], T], /) -> Deferred[T]:
     """Run the call synchronously. This is the executor for tests and the simulator."""
     try:
         return succeed(call())
@@ -62,7 +60,7 @@ class WorkerThreads:
         self._is_delivery_scheduled = False
         self._stopped: Deferred[None] | None = None
 
-    def run(self, call: Callable[[], T], /) -> Deferred[T]:
+    def run[T](self, call: Callable[[], T], /) -> Deferred[T]:
         """Queue a call. After `stop` the Deferred fails with `NotReady`."""
         if self._stopped is not None:
             return fail(NotReady(f"The {self._name} thread has stopped."))

@@ -130,7 +130,7 @@ def _poll_result(worker: _Worker, timeout_s: float) -> Any:
             if result != _STARTED:
                 return result
             worker.started_at = time.perf_counter()
-    except (EOFError, OSError):
+    except EOFError, OSError:
         worker.process.join()
         worker.pipe.close()
         return SimulatorCrash(

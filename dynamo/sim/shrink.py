@@ -9,14 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 import msgspec
 
 from dynamo.sim.world.plan import Operation, Plan, PlannedFault
-
-T = TypeVar("T")
 
 TAIL_S = 2.0
 """Seconds that a shortened plan lasts after its last event."""
@@ -97,7 +95,7 @@ class PlanShrinker:
             yield truncated_plan
 
 
-def failing_subsets(
+def failing_subsets[T](
     items: Sequence[T], still_fails: Callable[[Sequence[T]], bool]
 ) -> Iterator[Sequence[T]]:
     """Yield shrinking subsets of `items` that still fail (ddmin). The last one is 1-minimal."""

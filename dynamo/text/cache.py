@@ -6,7 +6,6 @@ Unlike `functools.lru_cache`, it bounds the total input length rather than the n
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from dynamo.bounds import BoundedMap
 
@@ -16,10 +15,8 @@ CHARS_MAX = 4_000_000
 ENTRY_CHARS = 200
 """The fixed overhead charged per entry."""
 
-T = TypeVar("T")
 
-
-class ParseCache(Generic[T]):
+class ParseCache[T]:
     """Memoizes the function `parse` for recent inputs."""
 
     def __init__(self, parse: Callable[..., T]) -> None:

@@ -87,10 +87,7 @@ def parse_json(text: str, make_object: Callable[[list[tuple[str, Any]]], Any] = 
 
 
 def _explain_json_error(text: str, error: json.JSONDecodeError) -> str:
-    # Before 3.13, Python reports a trailing comma at the closing bracket.
-    text_before = text[: error.pos].rstrip()
-    is_after_comma = text_before.endswith(",") and text.startswith(("]", "}"), error.pos)
-    text_after = text[len(text_before) - 1 if is_after_comma else error.pos :]
+    text_after = text[error.pos :]
     if error.msg.startswith(("Unterminated", "Invalid control")):
         return "has an unclosed quote; add the closing one"
     if error.msg.startswith("Extra"):

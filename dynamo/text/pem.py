@@ -126,5 +126,5 @@ def _read_block(label: str, text: str) -> _Block:
         return _Block(_ENCRYPTED_KEY, b"")
     try:
         return _Block(label, base64.b64decode("".join(body.split()).encode(), validate=True))
-    except (binascii.Error, UnicodeError):
+    except binascii.Error, UnicodeError:
         raise ValueError(f"is damaged after -----BEGIN {label}-----; copy it again") from None

@@ -124,7 +124,7 @@ def iso_to_epoch_seconds(iso: str | None) -> float | None:
     """Return an ISO time in seconds since the epoch, or None if it is missing or not valid."""
     try:
         return datetime.fromisoformat(iso).timestamp() if iso else None
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return None
 
 

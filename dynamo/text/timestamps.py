@@ -51,7 +51,7 @@ def read_timestamp_range(text: str, now: float, *, is_local: bool) -> tuple[int,
         return ms, ms
     try:
         return _read_calendar(_BASIC.sub(r"\1t\2:\3:\4", text), now, is_local)
-    except (OverflowError, OSError):
+    except OverflowError, OSError:
         raise NoQuantity(_REFUSAL) from None
     except NoQuantity:
         _refuse_numeric_date(original_text, is_local=is_local)

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Coroutine, Mapping
 from functools import cached_property
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 import pytest
@@ -20,8 +20,6 @@ from dynamo.features.s3.commands.client_settings import render_settings
 from dynamo.features.s3.commands.connect import BALANCERS
 from tests.support.balancers import Balancer
 from tests.support.processes import Cluster, free_ports
-
-T = TypeVar("T")
 
 ADMIN_TOKEN = "the-admin-token-of-the-tests"
 CA_VARIABLES = (
@@ -112,7 +110,7 @@ async def start_server(folder: Path, certificate: Any = None) -> S3Server:
     return S3Server(cluster, url, tuple(ports.values()), key["id"], key["secret"])
 
 
-def wait_for(work: Coroutine[Any, Any, T]) -> T:
+def wait_for[T](work: Coroutine[Any, Any, T]) -> T:
     """Return the result of a coroutine, while Twisted's reactor runs."""
     result: T = pytest_twisted.blockon(Deferred.fromCoroutine(work))
     return result

@@ -1,17 +1,15 @@
-"""Stand-ins for public images, made of this machine's Debian packages."""
+"""Stand-ins for public images, made of this machine's Debian packages and conda-forge's Python."""
 
 from __future__ import annotations
 
 import re
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterable
-from importlib.metadata import requires
 from pathlib import Path
 
 from tests.deploy.machine import Machine
-from tests.support.launcher import ROOT
+from tests.support.lowest import requirements
 
 _SHELL_PACKAGES = ("bash", "dash", "coreutils", "hostname", "grep", "sed", "libc-bin")
 _WANTED_PATH = re.compile(r"/(?:usr/)?((?:s?bin|lib|lib64|libexec|share)/.*)")
@@ -52,16 +50,6 @@ def copy_packages(root: Path, *packages: str) -> None:
     subprocess.run(["sh", "-c", script, root], input="\n".join(paths), text=True, check=True)
 
 
-def copy_python(root: Path, *packages: str) -> None:
-    """Copy the system's Python and these packages. The image's /opt/dynamo runs in such a root."""
-    copy_packages(root, f"python{_find_python_version()}-venv", "libstdc++6", *packages)
-    (root / "usr/local/bin/python").symlink_to(f"/usr/bin/python{_find_python_version()}")
-
-
-def _find_python_version() -> str:
-    return Path("/usr/bin/python3").resolve().name.removeprefix("python")
-
-
 def _import_image(machine: Machine, root: Path, image: str, *instructions: str) -> None:
     changes = ("ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin", *instructions)
     options = " ".join(f"--change '{change}'" for change in changes)
@@ -69,26 +57,36 @@ def _import_image(machine: Machine, root: Path, image: str, *instructions: str) 
     shutil.rmtree(root)
 
 
-def make_python_image(machine: Machine) -> None:
-    """Make the Dockerfile's base image. Its pip finds the pinned wheels without a network.
+def make_python_image(machine: Machine, checkout: Path) -> None:
+    """Make the base image of a checkout's Dockerfile, unless it exists.
 
-    Like the original, it has no curl, no user 1000 and no compiled standard library.
+    Like the original, it has no curl, no user 1000 and no compiled standard library. Its pip finds
+    the pinned wheels without a network. Python is in /opt, which a server of these tests mounts.
     """
+    image, version = re.findall(r"FROM (python:(.+)-slim)", (checkout / "Dockerfile").read_text())[
+        0
+    ]
+    if machine.attempt(f"podman image exists {image}").returncode == 0:
+        return
     root = machine.folder / "python"
-    copy_python(root, "tzdata")
+    copy_packages(root, "libstdc++6", "tzdata")
+    prefix = root / "opt/python"
+    create = ["micromamba", "create", "--quiet", "--yes", "--copy", "--channel=conda-forge"]
+    location = [f"--prefix={prefix}", "--relocate-prefix=/opt/python"]
+    subprocess.run([*create, *location, f"python={version}", "pip"], check=True)
+    _download_wheels(prefix / "bin/python", checkout, root / "wheels")
+    for compiled_files in list(prefix.rglob("__pycache__")):
+        shutil.rmtree(compiled_files)
+    (root / "usr/local/bin/python").symlink_to("/opt/python/bin/python")
     (root / "etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /wheels\n")
-    _download_wheels(root / "wheels")
-    _import_image(machine, root, "python:3.11-slim", "ENV LANG=C.UTF-8")
+    _import_image(machine, root, image, "ENV LANG=C.UTF-8")
 
 
-def _download_wheels(folder: Path) -> None:
-    """Download the node's dependencies. This is the only step that uses the network."""
-    requirements = [line for line in requires("dynamo-node") or () if "extra ==" not in line]
-    version = f"--python-version={_find_python_version()}"
-    options = ["--quiet", "--only-binary=:all:", version, f"--dest={folder}"]
-    constraints = f"--constraint={ROOT / 'constraints.txt'}"
-    pip = [sys.executable, "-m", "pip", "download", *options, constraints]
-    subprocess.run([*pip, *requirements, "dumb-init", "setuptools"], check=True)
+def _download_wheels(python: Path, checkout: Path, folder: Path) -> None:
+    needed, _ = requirements(checkout / "setup.py")
+    options = ["--quiet", "--only-binary=:all:", f"--dest={folder}"]
+    pip = [python, "-m", "pip", "download", *options, f"--constraint={checkout}/constraints.txt"]
+    subprocess.run([*pip, *needed, "dumb-init", "setuptools"], check=True)
 
 
 def make_haproxy_image(machine: Machine, image: str) -> None:

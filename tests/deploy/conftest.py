@@ -15,6 +15,7 @@ from tests.deploy.base_images import make_python_image
 from tests.deploy.clone import check_out
 from tests.deploy.machine import Machine
 from tests.deploy.systemd import Server, boot_server
+from tests.support.launcher import ROOT
 from tests.support.prerequisites import require
 from tests.support.releases import RELEASES, Release
 
@@ -25,14 +26,13 @@ IMAGES = "DEPLOY_IMAGES"
 @pytest.fixture(scope="session")
 def images(tmp_path_factory) -> Iterator[Path]:
     """Build the Dockerfile, and return the storage with the image `dynamo-node` and its base."""
-    require("linux", "podman", "crun", "dpkg-query")
+    require("linux", "podman", "crun", "dpkg-query", "micromamba")
     if os.geteuid() != 0:
         pytest.skip("containers in namespaces of the test require root")
     kept_folder = os.environ.get(IMAGES)
     folder = Path(kept_folder).absolute() if kept_folder else tmp_path_factory.mktemp("images")
     with closing(Machine(folder)) as builder:
-        if builder.attempt("podman image exists python:3.11-slim").returncode:
-            make_python_image(builder)
+        make_python_image(builder, ROOT)
         builder.build_image("dynamo-node", check_out(builder))
     yield builder.storage
     if not kept_folder:
@@ -44,6 +44,7 @@ def earlier_release(images) -> Release:
     """Build the image of the last release too, as `dynamo-node:VERSION`."""
     release = RELEASES[-1]
     with closing(Machine(images.parent)) as builder:
+        make_python_image(builder, release.code)
         builder.build_image(f"dynamo-node:{release.name}", release.code)
     return release
 

@@ -11,9 +11,6 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 from shlex import quote
-from typing import TypeVar
-
-T = TypeVar("T")
 
 DEADLINE_S = 600.0
 """This only detects a hang. It is far above what a busy machine needs."""
@@ -236,7 +233,7 @@ def _make_environment(folder: Path) -> dict[str, str]:
     }
 
 
-def poll(
+def poll[T](
     look: Callable[[], T | None], describe: Callable[[], str], seconds: float = DEADLINE_S
 ) -> T:
     """Call `look` until its result is true, and return that. `describe` explains a failure."""

@@ -8,11 +8,11 @@ from contextlib import contextmanager
 from shlex import quote
 from uuid import uuid4
 
-from tests.deploy.base_images import copy_python
+from tests.deploy.base_images import copy_packages
 from tests.deploy.machine import Machine
 
 NAME = "m1"
-PACKAGES = ("systemd", "dbus", "passwd", "mount", "curl")
+PACKAGES = ("systemd", "dbus", "passwd", "mount", "curl", "libstdc++6")
 
 _MASKED_UNITS = (
     *(f"systemd-{name}.service" for name in ("sysctl", "binfmt", "modules-load", "random-seed")),
@@ -63,7 +63,7 @@ def _enter(script: str, *, has_terminal: bool = False) -> str:
 
 def _install_system(server: Server) -> None:
     root = server.root
-    copy_python(root, *PACKAGES)
+    copy_packages(root, *PACKAGES)
     for name in ("etc/systemd/system", "var/lib", "var/log", "home", "mnt"):
         (root / name).mkdir(parents=True)
     for path in ("/usr/lib/os-release", "/etc/login.defs"):

@@ -50,7 +50,7 @@ def mount(tmp_path: Path) -> Iterator[Mount]:
         try:
             for command in commands:
                 subprocess.run(command, check=True, capture_output=True)
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             pytest.skip(f"{kind} cannot be mounted here")
         mounted.append(folder)
 

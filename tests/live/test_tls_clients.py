@@ -73,7 +73,7 @@ class Tls:
     async def is_ready(self) -> bool:
         try:
             return self.ask("GET", "/readyz").status == 200
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             return False
 
 

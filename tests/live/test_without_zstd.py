@@ -17,7 +17,7 @@ pytestmark = [
     pytest.mark.skipif(not chunk_files.HAS_ZSTD, reason="zstd is not installed"),
 ]
 
-HIDE = "import sys; sys.modules['_zstd'] = sys.modules['backports.zstd'] = None"
+HIDE = "import sys; sys.modules['_zstd'] = None"
 WITHOUT_ZSTD = [sys.executable, "-c", f"{HIDE}; {TWISTD[-1]}"]
 TEXT = b"a line that compresses well\n" * 10_000
 FILE = "/v1/buckets/b/objects/text"

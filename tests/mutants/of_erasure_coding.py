@@ -26,7 +26,7 @@ def _without(name: str, breaks: str, test: Callable[[], None], *edits: Edit) -> 
     def passes() -> bool:
         try:
             test()
-        except (AssertionError, DynamoError):
+        except AssertionError, DynamoError:
             return False
         return True
 

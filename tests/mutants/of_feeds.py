@@ -27,7 +27,7 @@ def _without(name: str, breaks: str, test: Callable[[], None], *edits: Edit) -> 
     def passes() -> bool:
         try:
             test()
-        except (AssertionError, ValueError, DynamoError, pytest.fail.Exception):
+        except AssertionError, ValueError, DynamoError, pytest.fail.Exception:
             return False
         return True
 

@@ -31,7 +31,7 @@ def _without(
     def passes() -> bool:
         try:
             test()
-        except (AssertionError, DynamoError, pytest.fail.Exception):
+        except AssertionError, DynamoError, pytest.fail.Exception:
             return False
         return True
 

@@ -26,7 +26,7 @@ def _mutant(name: str, breaks: str, test: Callable[[], None], *edits: Edit) -> M
     def passes() -> bool:
         try:
             test()
-        except (AssertionError, DynamoError):
+        except AssertionError, DynamoError:
             return False
         return True
 

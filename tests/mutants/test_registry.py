@@ -43,7 +43,7 @@ def changes(before: Picture) -> list[str]:
     return [
         f"{name}.{key}"
         for name, (space, held) in before.items()
-        if not all(map(is_, held.values(), map(space.get, held)))
+        if not all(map(is_, held.values(), map(space.get, held), strict=False))
         for key, value in held.items()
         if space.get(key) is not value
     ]
@@ -67,7 +67,9 @@ def test_each_mutant_finds_the_text_that_it_changes() -> None:
         originals = [vars(owner)[name] for owner, name in places]
         assert originals
         with applied(mutant):
-            assert not any(map(is_, originals, (vars(owner)[name] for owner, name in places)))
+            assert not any(
+                map(is_, originals, (vars(owner)[name] for owner, name in places), strict=False)
+            )
     assert changes(before) == []
 
 

@@ -64,7 +64,7 @@ def ask(
             connection.request(method, BUCKET + path, body, fields)
             got = connection.getresponse()
             reply = Reply(got.status, got.getheader("ETag", ""), got.read())
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             reply = Reply(0)
         finally:
             connection.close()

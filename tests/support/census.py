@@ -191,8 +191,6 @@ def main() -> int:
     inventory = Inventory()
     status = pytest.main(["-q", "tests"], plugins=[inventory])
     files = {str(file) for file in Path("tests").rglob("test_*.py")}
-    # Tests on the newest Python do not replace those on the oldest.
-    results = [each for each in results if each.stage != "newest"]
     is_release_run = any(each.test in inventory.repetitions for each in results)
     optional = {} if is_release_run else inventory.repetitions
     return status or summarize(files, inventory.tests, results, optional)

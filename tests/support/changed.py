@@ -49,5 +49,5 @@ def select_tests(files: Iterable[str]) -> list[str]:
 if __name__ == "__main__":
     try:
         print(*select_tests(list_changed_files(sys.argv[1])))
-    except (subprocess.CalledProcessError, FileNotFoundError):
+    except subprocess.CalledProcessError, FileNotFoundError:
         sys.exit(f"git cannot compare with {sys.argv[1]!r}. Name a commit: BASE=COMMIT.")

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable
 from functools import cache
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 from blake3 import blake3
@@ -49,7 +49,6 @@ from tests.support.links import Link
 # These series hold the real time. Their varying length would shift the virtual time of a response.
 disable_created_metrics()
 
-T = TypeVar("T")
 API_PORT, S3_PORT, CLUSTER_PORT = 8001, 9001, 7000
 SCRUB_BYTES_PER_S = 1024 * 1024
 SCRUB_INTERVAL_S = 3600.0
@@ -242,11 +241,11 @@ class TestCluster:
     def wall_ms(self) -> int:
         return int(self.wall() * 1000)
 
-    def run(self, work: Coroutine[Any, Any, T], seconds: float = 60.0) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T], seconds: float = 60.0) -> T:
         """Run a coroutine to its end in virtual time, and return its result."""
         return self.wait(Deferred.fromCoroutine(work), seconds)
 
-    def wait(self, done: Deferred[T], seconds: float = 60.0) -> T:
+    def wait[T](self, done: Deferred[T], seconds: float = 60.0) -> T:
         """Let time pass until a Deferred fires, and return its result."""
         outcome: list[Any] = []
         done.addBoth(outcome.append)
@@ -255,7 +254,7 @@ class TestCluster:
             outcome[0].raiseException()
         return outcome[0]
 
-    def begin(self, work: Coroutine[Any, Any, T]) -> Deferred[T]:
+    def begin[T](self, work: Coroutine[Any, Any, T]) -> Deferred[T]:
         """Start a coroutine. No time passes."""
         return Deferred.fromCoroutine(work)
 

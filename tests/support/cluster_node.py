@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import attrs
 import msgspec
@@ -47,8 +47,6 @@ from tests.support.memory_chunks import MemoryChunks
 if TYPE_CHECKING:
     from tests.support.cluster import TestCluster
 
-T = TypeVar("T")
-
 
 @attrs.define(eq=False)
 class Drive:
@@ -80,7 +78,7 @@ class MemoryDisk:
         self.preloader = Preloader(self.run, lambda: 0.0)
         self.health = DiskHealthTracker(reactor.seconds)
 
-    def run(self, call: Callable[[], T]) -> Deferred[T]:
+    def run[T](self, call: Callable[[], T]) -> Deferred[T]:
         done: Deferred[T] = Deferred()
 
         def now() -> None:

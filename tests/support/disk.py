@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import Mock
 
 from twisted.internet.defer import Deferred
@@ -27,7 +27,6 @@ from dynamo.sim.world.memory_engine import MemoryEngine
 from tests.support.memory_chunks import MemoryChunks
 from tests.support.receipts import drop_delivered_hints
 
-T = TypeVar("T")
 BUCKET_ID = b"bucket-1"
 
 
@@ -169,7 +168,7 @@ def preloader(run: Executor) -> Preloader:
     return Preloader(run, lambda: 0.0)
 
 
-def now(done: Deferred[T]) -> T:
+def now[T](done: Deferred[T]) -> T:
     """Return the result of a Deferred that has already fired."""
     outcome: list[Any] = []
     done.addBoth(outcome.append)

@@ -12,11 +12,11 @@ from pathlib import Path
 SETUP = Path(__file__).parents[2] / "setup.py"
 
 
-def requirements() -> tuple[list[str], list[str]]:
+def requirements(setup: Path = SETUP) -> tuple[list[str], list[str]]:
     """Return the requirements of the node, and those of all extras."""
     needed: list[str] = []
     tools: list[str] = []
-    for node in ast.walk(ast.parse(SETUP.read_text())):
+    for node in ast.walk(ast.parse(setup.read_text())):
         if isinstance(node, ast.keyword) and node.arg == "install_requires":
             needed = _texts(node.value)
         elif isinstance(node, ast.Assign) or (

@@ -12,7 +12,7 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote
 
 import attrs
@@ -38,7 +38,6 @@ from tests.support.launcher import ROOT, LaunchedProcess, free_ports, node_argum
 from tests.support.launcher import TWISTD as TWISTD
 
 reactor: Any = global_reactor
-T = TypeVar("T")
 
 START_S = 120.0
 ASK_S = 60.0
@@ -86,7 +85,7 @@ class Answer:
         return str(told.get("code") or told.get("error"))
 
 
-async def until(
+async def until[T](
     look: Callable[[], Awaitable[T | None]],
     what: str,
     seconds: float = START_S,

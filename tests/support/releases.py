@@ -80,7 +80,6 @@ def _build(commit: str) -> TemporaryDirectory[str]:
     temporary = TemporaryDirectory(prefix="dynamo-release-")
     folder = Path(temporary.name).resolve()
     with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(folder)
     found = run_python(folder, "-c", "import dynamo; print(dynamo.__file__)")
     assert Path(found).is_relative_to(folder)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
@@ -20,14 +20,12 @@ from dynamo.sim.world.disk_timing import DiskLatencyModel, DiskThreadScheduler
 from dynamo.sim.world.memory_tables import StoreView
 from tests.support.disk import now
 
-T = TypeVar("T")
-
 
 def drive_on(clock: Clock, seed: int = 0, **more: Any) -> SimulatedDrive:
     return SimulatedDrive(clock, random.Random(seed), **more)
 
 
-def wait(clock: Clock, done: Deferred[T]) -> T:
+def wait[T](clock: Clock, done: Deferred[T]) -> T:
     """Move the clock until a Deferred fires or nothing more is scheduled. Return its result."""
     while not done.called and clock.calls:
         step(clock)
@@ -122,7 +120,7 @@ class WaitingChunks(SimChunkStore):
     def list_digests(self, first: int) -> Deferred[list[bytes]]:
         return self._waited(super().list_digests(first))
 
-    def _waited(self, done: Deferred[T]) -> Deferred[T]:
+    def _waited[T](self, done: Deferred[T]) -> Deferred[T]:
         while not done.called and self.clock.calls:
             step(self.clock)
         return done

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from functools import partial
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, maybeDeferred
@@ -30,7 +30,6 @@ from dynamo.kernel.wire.standing import Standing
 from tests.support.cluster_node import ScriptedVersions
 from tests.support.disk import now
 
-T = TypeVar("T")
 BIRTH = 7
 DIRECTORY = 1
 """The id of each member's data directory."""
@@ -147,7 +146,7 @@ class StubView:
     def replica(self, name: str) -> Any:
         return SimpleNamespace(name=name, call=partial(self._call, name))
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Return the result of a coroutine, after any timeouts for which it waits."""
         outcomes: list[Any] = []
         done = Deferred.fromCoroutine(work)

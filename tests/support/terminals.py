@@ -75,7 +75,9 @@ def read_guide(page: Path) -> dict[str, list[TypedStep]]:
     for heading, text in zip(parts[::2], parts[1::2], strict=True):
         if transcript := "".join(_BLOCK.findall(text)):
             steps = read_steps(_PROMPT.sub("$ ", transcript))
-            sections[heading] = list(map(TypedStep, _PROMPT.findall(transcript), steps))
+            sections[heading] = list(
+                map(TypedStep, _PROMPT.findall(transcript), steps, strict=False)
+            )
     return sections
 
 

@@ -37,7 +37,7 @@ def _start_watchdog(config: pytest.Config, factor: int = 1) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
     is_long = item.get_closest_marker("long") or item.path.parent.name == "clients"
     long_factor = NICE_FACTOR if os.nice(0) > 0 else LONG_FACTOR
     _start_watchdog(item.config, long_factor if is_long else 1)

@@ -269,7 +269,7 @@ def _warn_if_unavailable(session: Session, name: str) -> None:
     """Warn if the bucket's settings need more nodes than are up."""
     try:
         health = session.client().get_once("/readyz").json()
-    except (Failure, NetworkError):
+    except Failure, NetworkError:
         return  # The change has succeeded all the same.
     buckets = health.get("unavailable_buckets", {})
     labels = {"read": "reads", "write": "writes", "list": "listings"}

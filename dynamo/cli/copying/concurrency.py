@@ -10,13 +10,10 @@ import resource
 import threading
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext
-from typing import TypeVar
 
 from dynamo.cli_support.threads import run_in_threads
 from dynamo.client.node_client import NodeClient
 from dynamo.client.upload_limits import MIB
-
-T = TypeVar("T")
 
 JOBS = 32
 JOBS_MAX = 128
@@ -52,7 +49,7 @@ class FileWindow:
         self._client = client
         self._timing = client.timing
 
-    def run(
+    def run[T](
         self, files: Iterable[T], process: Callable[[T], bool], size_of: Callable[[T], int | None]
     ) -> None:
         """`process` returns False for a file that failed, and raises to stop all.

@@ -186,7 +186,9 @@ def _find_path_to(folder: Folder, start: str) -> str | None:
 
 def _ends_with(folder: Folder, globs: list[str]) -> bool:
     names = folder.path.split("/")[-len(globs) :]
-    return names == globs or (len(names) == len(globs) and all(map(fnmatchcase, names, globs)))
+    return names == globs or (
+        len(names) == len(globs) and all(map(fnmatchcase, names, globs, strict=True))
+    )
 
 
 def _list_globs(text: str) -> set[str]:

@@ -7,17 +7,14 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from tempfile import SpooledTemporaryFile
 from threading import Lock
-from typing import Generic, TypeVar
 
 from dynamo.client.failure import Failure
-
-T = TypeVar("T")
 
 PAGE_ITEMS = 250
 MEMORY_BYTES_MAX = 64 << 20
 
 
-class Spool(Generic[T]):
+class Spool[T]:
     """Each iteration yields the same items, and raises the same error. Threads may share it."""
 
     def __init__(self, items: Iterable[T]) -> None:

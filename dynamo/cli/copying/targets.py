@@ -80,7 +80,7 @@ class TargetFiles:
             if key and key["rights"] and not key.get("policy"):
                 return False  # Only a policy can allow listing without reading. Spare the 403.
             response = self._client.get_once(f"{self._scope.bucket_url}/objects?{query}")
-        except (NetworkError, Failure):
+        except NetworkError, Failure:
             return False
         return response.status == 200 and bool(response.json()["objects"])
 

@@ -71,7 +71,7 @@ def _find_stateful_set(name: str) -> StatefulSet:
     host = os.environ["KUBERNETES_SERVICE_HOST"]
     port = int(os.environ["KUBERNETES_SERVICE_PORT"])
     context = ssl.create_default_context(cafile=SERVICE_ACCOUNT_DIR / "ca.crt")
-    # From Python 3.13 on, the default refuses the authorities of many older clusters.
+    # Python's default refuses the authorities of many older clusters.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return StatefulSet(
         name,

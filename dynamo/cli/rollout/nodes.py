@@ -68,10 +68,10 @@ class Nodes:
             problem = str(
                 report.get("problem", "") if response.status == 200 else report["problem"]
             )
-        except (NetworkError, Failure, KeyError):
+        except NetworkError, Failure, KeyError:
             return None
         try:
             response = self.open_session(pod).client(STATUS_TIMEOUT_S).get_once("/v1/cluster")
             return NodeStatus(problem, response.json() if response.status == 200 else None)
-        except (NetworkError, Failure):
+        except NetworkError, Failure:
             return NodeStatus(problem)

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import TypeVar
 
 import attrs
 import click
 
 from dynamo.client.failure import EXIT_TEMPFAIL, Failure
 from dynamo.client.node_client import Timing
-
-T = TypeVar("T")
 
 POLL_S = 2.0
 REPORT_INTERVAL_S = 10.0
@@ -28,7 +25,7 @@ class Waiter:
     pod: str
     """The pod in which the reader should run commands."""
 
-    def retry(self, step: Callable[[], T], timeout_s: float, timeout_message: str) -> T:
+    def retry[T](self, step: Callable[[], T], timeout_s: float, timeout_message: str) -> T:
         """Run a step again while it raises `EXIT_TEMPFAIL`, and print the reasons."""
         deadline = self.timing.now() + timeout_s
         reported_reason = ""

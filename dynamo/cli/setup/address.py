@@ -77,7 +77,7 @@ def _source_address(destination: tuple[str, int]) -> str:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.connect(destination)  # For UDP this sends nothing.
             source_address = str(probe.getsockname()[0])
-    except (OSError, OverflowError, UnicodeError):
+    except OSError, OverflowError, UnicodeError:
         return ""
     # A link-local IPv6 address is unusable without an interface name.
     is_unusable = ":" in source_address and ipaddress.ip_address(source_address).is_link_local

@@ -109,7 +109,7 @@ def _install_source() -> str:
         url = str(origin["url"])
         if "vcs_info" in origin:
             return f"{origin['vcs_info']['vcs']}+{url}@{origin['vcs_info']['commit_id']}"
-    except (PackageNotFoundError, ValueError, KeyError, TypeError):
+    except PackageNotFoundError, ValueError, KeyError, TypeError:
         return ""
     if not url.endswith(".whl"):
         return ""

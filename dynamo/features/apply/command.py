@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Iterable
 from math import inf
 from pathlib import Path
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 import attrs
 import click
@@ -26,8 +26,6 @@ from dynamo.features.apply.rules.yaml_tree import FileError
 from dynamo.features.object_lock.confirmation import confirm_default_retention
 from dynamo.text.decoding import BadText, decode_text
 from dynamo.text.phrases import escape_control_chars, format_count
-
-T = TypeVar("T")
 
 FILE_BYTES_MAX = 16 * 1024 * 1024
 RETRY_S = 1.0
@@ -87,7 +85,7 @@ def _export(session: Session, wait_s: float, *, is_strict: bool) -> None:
     click.echo(export.text.encode(), nl=False)
 
 
-def _call_as_admin(session: Session, wait_s: float, action: Callable[[NodeClient], T]) -> T:
+def _call_as_admin[T](session: Session, wait_s: float, action: Callable[[NodeClient], T]) -> T:
     """Call `action`. Start again while the cluster is unavailable, for up to `wait_s`."""
     session.wait_for_authority(wait_s)
     if session.login.admin_token:

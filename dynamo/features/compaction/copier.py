@@ -10,7 +10,6 @@ leaves half-empty pages as they are.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
 
 from dynamo.errors import Corrupt
 from dynamo.kernel.storage.disk.changed_rows import ChangedKeys
@@ -42,8 +41,6 @@ _CHECKS: dict[str, Callable[[Iterable[tuple[bytes, bytes]]], bool]] = {
 }
 """The tables whose rows are verified. A row may only be misread, and the copy would make that
 permanent. The rows of other tables can be derived again, or are kept by the other members."""
-
-Row = TypeVar("Row", tuple[bytes, bytes], Write)
 
 
 class RowCopier:
@@ -127,7 +124,7 @@ class RowCopier:
         self._position = (index + 1, b"") if next_row is None else (index, next_row[0])
 
 
-def _take_batch(rows: Iterator[Row]) -> list[Row]:
+def _take_batch[Row: (tuple[bytes, bytes], Write)](rows: Iterator[Row]) -> list[Row]:
     batch = []
     size = 0
     for row in rows:

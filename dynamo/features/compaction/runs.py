@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
@@ -27,8 +26,6 @@ BEHIND_ROWS_MAX = 2000
 
 SPACE_CHECK_S = 0.05
 """How often an optional copy checks during a pause whether uploads need its space."""
-
-T = TypeVar("T")
 
 
 @attrs.define(eq=False, repr=False)
@@ -112,7 +109,7 @@ class CopyRun:
             if must_give_way(free_bytes - new_bytes, RESERVE_BYTES):
                 raise GaveWay
 
-    async def _between_commits(self, call: Callable[[], T]) -> T:
+    async def _between_commits[T](self, call: Callable[[], T]) -> T:
         """Run a call on the commit thread. Its errors must not count as faults of the disk."""
 
         def catch_fault() -> T | StorageFault:

@@ -118,7 +118,7 @@ class PaxosRound:
             try:
                 for name in holders:
                     self._hinted_copies[name] = await self._read_hint_holder(name)
-            except (PeerUnreachable, NotReady):
+            except PeerUnreachable, NotReady:
                 if clock.seconds() + 2 * HOLDER_RETRY_S >= self._deadline:
                     raise
                 await deferLater(clock, HOLDER_RETRY_S)  # type: ignore[arg-type]

@@ -9,7 +9,6 @@ docs/internals/features/conditional-writes.md for why this is linearizable.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TypeVar
 
 import attrs
 from msgspec.structs import replace
@@ -60,8 +59,6 @@ from dynamo.text.bucket_kinds import advise_conversion
 
 RETRY_WINDOW_MS = 60_000
 """Assumed maximum time between a client's first attempt and its retry."""
-
-T = TypeVar("T")
 
 
 @attrs.define
@@ -176,7 +173,7 @@ class ConditionalWriter:
             deadline = replicas.clock.seconds() + quorum.timeout
             return await self._run_rounds(record_id, quorum, deadline, decide_nothing)
 
-    async def _run_rounds(
+    async def _run_rounds[T](
         self,
         record_id: RecordId,
         quorum: QuorumOptions,

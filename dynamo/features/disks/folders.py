@@ -135,7 +135,7 @@ def read_disk_list(data_dir: Path) -> DiskList | None:
     """Return the list of a node's disks, or None if it has none. A damaged one counts as empty."""
     try:
         return msgspec.json.decode((data_dir / LIST).read_bytes(), type=DiskList)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except ValueError:
         return DiskList()

@@ -59,7 +59,7 @@ class RetiredDisk:
 
     folder: Path
 
-    def list_chunks(self, name: str) -> Generator[bytes, None, None]:
+    def list_chunks(self, name: str) -> Generator[bytes]:
         """Yield the digests in one of the `CHUNK_FOLDERS`. Raises `OSError`."""
         with suppress(FileNotFoundError), os.scandir(self.folder / "chunks" / name) as entries:
             yield from (bytes.fromhex(e.name) for e in entries if _CHUNK_NAME.fullmatch(e.name))
@@ -73,7 +73,7 @@ class RetiredDisk:
                 return verify_digest(digest, decode_content(digest, stored_bytes))
         raise MissingChunks((digest,))
 
-    def list_files(self) -> Generator[StoredFile | None, None, None]:
+    def list_files(self) -> Generator[StoredFile | None]:
         """Yield the file of each row, or None if it has none, so that each step is short.
 
         Raises `OSError`, and at the end `StorageFault` if a part of the store was unreadable.

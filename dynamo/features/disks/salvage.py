@@ -15,7 +15,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 import msgspec
@@ -63,8 +63,6 @@ READ_TIMEOUT_S = 60.0
 """The read timeout in seconds. A timeout aborts the salvage."""
 
 ERRORS_MAX = 20
-
-T = TypeVar("T")
 
 
 class SalvageRequest(msgspec.Struct, forbid_unknown_fields=True):
@@ -232,7 +230,7 @@ class _SalvageRun:
                     member.call(FragmentsLost(bucket_id)) for member in self._members()
                 )
 
-    async def _process_batches(
+    async def _process_batches[T](
         self, items: Iterator[T], process: Callable[[list[T]], Awaitable[None]]
     ) -> None:
         while not self.is_stopped:
@@ -329,7 +327,7 @@ class _SalvageRun:
             data = await self._read_disk(partial(disk.read_chunk, digest))
             await member.write_chunk(digest, data, upload)
 
-    async def _read_disk(self, call: Callable[[], T]) -> T:
+    async def _read_disk[T](self, call: Callable[[], T]) -> T:
         def on_timeout(*_: object) -> Any:
             self.is_stopped = True
             raise NotReady("The disk does not answer.")

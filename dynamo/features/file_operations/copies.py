@@ -67,7 +67,7 @@ class FileCopier:
                 bucket, key, options=options, version_id=version_id
             )
             version = _select_version(read_result, public_id)
-        except (NoSuchBucket, NoSuchFile, NoSuchVersion, ConcurrentVersions):
+        except NoSuchBucket, NoSuchFile, NoSuchVersion, ConcurrentVersions:
             access.require(action, bucket, key, None, arguments)
             raise
         access.require(action, bucket, key, object_permissions(version), arguments)

@@ -117,7 +117,7 @@ class Move:
             source = await self.copier.find_source(
                 self.bucket, self.key, "", _OPTIONS, copies_tags=True
             )
-        except (NoSuchFile, ConcurrentVersions):
+        except NoSuchFile, ConcurrentVersions:
             if earlier_result := await self._find_earlier_result(attempt):
                 return earlier_result
             raise

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 from contextlib import suppress
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from urllib.parse import quote, urlencode
 
 import attrs
@@ -21,7 +21,6 @@ from dynamo.text.urls import TargetUrl, parse_url
 
 TIMEOUT_S = 10.0
 RESPONSE_BYTES_MAX = 512 * 1024
-T = TypeVar("T")
 
 _NEEDS_TOKEN = " If it requires a bearer token, add it again with a valid --token-file."
 
@@ -142,10 +141,10 @@ class IssuerClient:
         )
         try:
             return msgspec.json.decode(body, type=dict[str, Any])
-        except (ValueError, msgspec.MsgspecError, RecursionError):
+        except ValueError, msgspec.MsgspecError, RecursionError:
             return body.decode("latin-1").strip()
 
-    async def _request(
+    async def _request[T](
         self,
         issuer: Issuer,
         url: str,

@@ -268,7 +268,7 @@ def _read_ca(path: str) -> str:
     try:
         ca = Path(path).read_text("ascii", errors="ignore")
         create_default_context(cadata=ca or "-")
-    except (OSError, SSLError, ValueError):
+    except OSError, SSLError, ValueError:
         message = f"{escape_control_chars(path)} is not a readable file with PEM certificates."
         raise Failure(message, EXIT_USAGE) from None
     return ca

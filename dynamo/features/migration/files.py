@@ -114,7 +114,7 @@ class CopyWriter:
             # Prevent tombstone purging between the read and the write.
             with self.coordinator.replicas.in_flight.track():
                 await work
-        except (StorageFull, MigrationRunEnded):
+        except StorageFull, MigrationRunEnded:
             raise
         except DynamoError as error:
             is_final = isinstance(error, OperationRefused)

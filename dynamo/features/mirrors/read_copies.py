@@ -88,7 +88,7 @@ def read_size(head: TargetResponse) -> int:
 
 async def read_copy(
     target: RemoteBucketClient, key: str, target_version: str, head: TargetResponse
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield the content of the copy that `head` describes. Raise `DeliveryFailed` if it changes."""
     query = {"versionId": target_version} if target_version else {}
     size = read_size(head)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import attrs
 import msgspec
@@ -42,7 +42,6 @@ REMOTE_FAILED = OperationRefused(
 )
 
 _NAME_PARAMETER: ParameterTypes = {"name": documented(str, "The name of a remote.")}
-T = TypeVar("T")
 
 
 class _NewRemote(msgspec.Struct, forbid_unknown_fields=True):
@@ -222,7 +221,7 @@ def _check_key(key: StoreKey) -> None:
         raise bad_mirror("secret or session_token contains an invalid character. Copy it again.")
 
 
-def _value_or(value: T | UnsetType, default: T) -> T:
+def _value_or[T](value: T | UnsetType, default: T) -> T:
     return default if value is UNSET else value
 
 

@@ -91,7 +91,7 @@ async def _probe_target(target: RemoteBucketClient, source: Bucket) -> TargetCap
             "is a dynamo cluster, upgrade it.",
             is_down=True,
         ) from None
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         read_xml(response)
         has_versions = await ensure_versioning(target, source)
         return TargetCapabilities(

@@ -234,7 +234,7 @@ async def take_offers(store: S3Store, call: S3Call) -> HttpResponse:
     access.confirm()
     try:
         request = _offers_decoder.decode(body)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         raise invalid_request("The body is not a valid replication request.") from None
     if len(request.offers) > OFFERS_MAX or not request.site.isalnum() or len(request.site) > 32:
         raise invalid_request(

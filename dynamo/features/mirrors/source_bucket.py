@@ -208,7 +208,7 @@ class SourceBucketReader:
 
     async def stream(
         self, original: SourceVersion, start: int, stop: int, *, as_stored: bool = False
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yield a byte range of a loaded version, decrypted unless `as_stored`."""
         version = original.version
         assert original.read_result is not None

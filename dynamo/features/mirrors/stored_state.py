@@ -8,7 +8,6 @@ recognizes its earlier copies.
 from __future__ import annotations
 
 from hashlib import blake2b
-from typing import TypeVar
 
 import attrs
 import msgspec
@@ -30,8 +29,6 @@ _WRITE_OPTIONS = RequestOptions(w="quorum", quorum="sloppy")
 
 UPLOAD_SLOTS = 16
 """The number of records for uploads. Files that share one displace each other's progress."""
-
-T = TypeVar("T")
 
 
 class SavedUpload(msgspec.Struct, frozen=True):
@@ -95,7 +92,7 @@ class MirrorStateStore:
         digest = blake2b(msgspec.json.encode(self.destination), digest_size=8).hexdigest()
         return f"{CHECKPOINT_PREFIX}place/{digest}/{name}"
 
-    async def _load(self, name: str, value_type: type[T]) -> T | None:
+    async def _load[T](self, name: str, value_type: type[T]) -> T | None:
         read_result = await self.coordinator.get(
             self.bucket, self._make_key(name), options=_READ_OPTIONS
         )

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Sequence
 from contextlib import aclosing
 from functools import partial
 from hashlib import blake2b
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import attrs
 import msgspec
@@ -85,9 +85,6 @@ EAGER_BYTES_MAX = 16 * 1024
 """Content up to this size is included in the first request, which saves a round trip."""
 
 _replies_decoder = msgspec.msgpack.Decoder(list[Reply])
-
-
-T = TypeVar("T")
 
 
 class HandshakeOutdated(DeliveryFailed):
@@ -445,7 +442,7 @@ class ClusterSyncBatch:
             original, replace(reply, verdict="stored") if reply.verdict == "has" else reply
         )
 
-    async def _isolate_failure(self, original: SourceVersion, work: Awaitable[T]) -> T | None:
+    async def _isolate_failure[T](self, original: SourceVersion, work: Awaitable[T]) -> T | None:
         """Await `work`. Record a per-file failure and return None, but propagate an outage."""
         try:
             return await work
@@ -532,7 +529,7 @@ class ClusterSyncBatch:
         )
         try:
             replies = _replies_decoder.decode(response.body)
-        except (msgspec.MsgspecError, ValueError):
+        except msgspec.MsgspecError, ValueError:
             replies = []
         if len(replies) != len(offers):
             raise DeliveryFailed(

@@ -73,7 +73,7 @@ class LogRelay:
                 "log_message": record["message"],
                 "commands": record.get("commands", ()),
             }
-        except (ValueError, KeyError, AttributeError):
+        except ValueError, KeyError, AttributeError:
             # Raw output from Python or a library, for example just before a crash.
             return {
                 "log_time": self._wall_clock(),

@@ -135,7 +135,7 @@ class VersionLocks:
         file = self.bucket, self.key
         try:
             read_result, version = await find_version(self.coordinator, *file, self.version_id)
-        except (NoSuchFile, S3Error):
+        except NoSuchFile, S3Error:
             authorize_not_found(access, action, *file, None)
             raise
         access.require(action, *file, object_permissions(version))

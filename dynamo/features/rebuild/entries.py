@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TypeVar
 
 import msgspec
 
@@ -17,8 +16,6 @@ from dynamo.kernel.model.formats.entries import ADMIN
 PAUSE = ADMIN + "/rebuild-pause"
 HISTORY = ADMIN + "/evictions"
 WITHDRAWALS = ADMIN + "/withdrawals"
-
-T = TypeVar("T")
 
 
 def read_pause(coordinator: Coordinator) -> Pause:
@@ -48,7 +45,7 @@ async def store_withdrawals(coordinator: Coordinator, history: WithdrawalHistory
         await _store_entry(coordinator, WITHDRAWALS, history)
 
 
-def _read_entry(coordinator: Coordinator, name: str, kind: type[T]) -> T:
+def _read_entry[T](coordinator: Coordinator, name: str, kind: type[T]) -> T:
     entry = coordinator.buckets.table.get(name)
     return msgspec.json.decode(entry.properties.entry, type=kind) if entry.exists else kind()
 

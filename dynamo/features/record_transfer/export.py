@@ -57,7 +57,7 @@ def _list_pieces(version: Version) -> tuple[StoredPiece, ...]:
     else:
         full_chunks, remainder = divmod(version.size, version.chunk_size)
         sizes = (version.chunk_size,) * full_chunks + (remainder,) * bool(remainder)
-    return tuple(map(StoredPiece, version.chunks, sizes)) if version.size else ()
+    return tuple(map(StoredPiece, version.chunks, sizes, strict=False)) if version.size else ()
 
 
 @attrs.frozen

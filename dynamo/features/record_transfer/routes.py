@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 import msgspec
 
 from dynamo.errors import (
@@ -32,8 +30,6 @@ from dynamo.kernel.model.names import check_key
 from dynamo.rest.object_response import Binary
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 
-T = TypeVar("T")
-
 BINARY_BODY = {MEDIA_TYPE: Binary}
 BINARY_HEADERS = [(b"Content-Type", MEDIA_TYPE.encode()), (b"Cache-Control", b"no-store")]
 
@@ -56,7 +52,7 @@ def describe_binary_route(
     )
 
 
-async def read_params(request: Request, struct_type: type[T]) -> T:
+async def read_params[T](request: Request, struct_type: type[T]) -> T:
     """Decode the length-prefixed struct at the start of a request body."""
     access_of(request).require_permanent_key("back up or restore the cluster")
     read_query(request, NO_PARAMETERS)

@@ -28,7 +28,7 @@ CHECK_TIMEOUT_S = 5.0
 
 async def read_histories(
     coordinator: Coordinator, bucket: str, prefix: str, start_after: str, as_of_ms: int | None
-) -> AsyncGenerator[FileHistory, None]:
+) -> AsyncGenerator[FileHistory]:
     """Yield the version history of each file under `prefix`, after `start_after`."""
     history: FileHistory | None = None
     after: tuple[str, str] | None = (start_after, "")

@@ -131,7 +131,7 @@ async def authorize_and_read_source(
         source_read, version = await _find_source(
             store, call, *_parse_copy_source(quoted_name), version_id
         )
-    except (NoSuchFile, AccessDenied):
+    except NoSuchFile, AccessDenied:
         if b"+" not in quoted_name:
             raise
         # Most clients send %2B for a plus. Some send the plus itself, and others mean a space.

@@ -70,7 +70,7 @@ def read_customer_key(call: S3Call, prefix: str = SSE_C_PREFIX) -> bytes | None:
         )
     try:
         key = base64.b64decode(encoded_key, validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         key = b""
     if len(key) != CONTENT_KEY_BYTES:
         raise invalid_argument(

@@ -149,7 +149,7 @@ def decode_token(token: str) -> str:
     """Decode a continuation token into a key. Raise `S3Error` if it is invalid."""
     try:
         key = base64.urlsafe_b64decode(token).decode()
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         key = ""
     if not key:
         raise invalid_argument("The continuation token is wrong.")

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TypeVar
 
 import attrs
 
@@ -20,7 +19,6 @@ from dynamo.http.errors import HttpResponse
 from dynamo.http.route_description import READ_ONLY
 
 Handler = Callable[[S3Store, S3Call], Awaitable[HttpResponse | None]]
-H = TypeVar("H", bound=Handler)
 
 _UNSUPPORTED_SUB_RESOURCES = (
     *("abac", "annotation", "default-storage-class", "metadataConfiguration", "metadataTable"),
@@ -57,7 +55,7 @@ class S3Operation:
 class Operations(list[S3Operation]):
     """Collects a module's S3 operations through the `route` decorator."""
 
-    def route(
+    def route[H: Handler](
         self, request: str, action: str, *, takes_version: bool = False, unaudited: str = ""
     ) -> Callable[[H], H]:
         """Declare the handler of a `request` such as `GET /bucket/key?tagging`."""

@@ -40,7 +40,7 @@ async def find_authorized(
         read_result, version = await find_version(
             store.coordinator, bucket, key, version_id, brief=brief
         )
-    except (NoSuchFile, S3Error):
+    except NoSuchFile, S3Error:
         authorize_not_found(access, action, bucket, key, arguments)
         raise
     access.require(action, bucket, key, object_permissions(version), arguments)

@@ -119,5 +119,5 @@ def read_date(text: str, code: str) -> int:
         moment = datetime.fromisoformat(text.strip() if "-" in text[:5] else "")
         moment = moment if moment.tzinfo else moment.replace(tzinfo=UTC)
         return int(moment.timestamp() * 1000)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise S3Error(400, code, "A date must have the format ISO 8601.") from None

@@ -77,6 +77,6 @@ def _encode_file_name(match: re.Match[bytes]) -> bytes:
 def _decode_rfc2047(value: bytes) -> bytes:
     try:
         words = decode_header(value.decode("ascii"))
-    except (HeaderParseError, UnicodeDecodeError):
+    except HeaderParseError, UnicodeDecodeError:
         return value
     return b"".join(word if isinstance(word, bytes) else word.encode() for word, _ in words)

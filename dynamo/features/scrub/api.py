@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import attrs
 import msgspec
@@ -32,8 +32,6 @@ from dynamo.kernel.wire.redundancy_messages import FileRef
 from dynamo.ops.cluster.roster import describe_obstacle, require_running
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import read_query
-
-T = TypeVar("T")
 
 PARAMETERS: ParameterTypes = {
     "member": documented(
@@ -170,10 +168,10 @@ def _encode_token(value: object) -> str:
     return urlsafe_b64encode(msgspec.msgpack.encode(value)).decode()
 
 
-def _decode_token(token: str, struct_type: type[T]) -> T:
+def _decode_token[T](token: str, struct_type: type[T]) -> T:
     try:
         return msgspec.msgpack.decode(urlsafe_b64decode(token), type=struct_type)
-    except (ValueError, RecursionError, msgspec.MsgspecError):
+    except ValueError, RecursionError, msgspec.MsgspecError:
         raise _invalid_token_error() from None
 
 

@@ -147,7 +147,7 @@ class VersionsApi:
             next_marker = format_marker(versions[limit - 1].id, versions[limit], dates_ms[limit])
         content = _VersionPage(
             versioning=versioning_state(bucket_info.properties),
-            versions=list(map(_version_json, versions[:limit], dates_ms)),
+            versions=list(map(_version_json, versions[:limit], dates_ms, strict=False)),
             next=next_marker,
         )
         await self._add_locks(request, name, content.versions, versions)

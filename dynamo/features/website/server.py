@@ -128,12 +128,12 @@ class WebsiteServer:
             read_result, version = await find_version(
                 self.store.coordinator, call.bucket, check_key(key)
             )
-        except (NoSuchFile, S3Error, BadRequest):
+        except NoSuchFile, S3Error, BadRequest:
             return 404 if call.access.is_allowed("GetObject", call.bucket, key) else 403
         try:
             call.access.require("GetObject", call.bucket, key, object_permissions(version))
             check_customer_key(self.store, call, version)
-        except (AccessDenied, S3Error):
+        except AccessDenied, S3Error:
             return 403
         return read_result, version
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -14,8 +14,6 @@ from dynamo.kernel.coordinator.requests import never_disconnects
 
 READ_AGE_MAX_S = 2.0
 """Maximum age in seconds of the read in a read-modify-write."""
-
-T = TypeVar("T")
 
 
 def require_client(client_left: Callable[[], bool]) -> None:
@@ -44,7 +42,7 @@ def require_recent_read(
     return check_client_left
 
 
-def run_shielded(work: Coroutine[Any, Any, T]) -> Deferred[T]:
+def run_shielded[T](work: Coroutine[Any, Any, T]) -> Deferred[T]:
     """Run `work` shielded from cancellation, so that it completes even if the client
     disconnects."""
     outcome: Deferred[T] = Deferred()

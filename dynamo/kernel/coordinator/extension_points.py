@@ -6,7 +6,7 @@ A request that needs an interface without an implementation is rejected.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 import attrs
 
@@ -31,8 +31,6 @@ from dynamo.kernel.model.formats.parts import Part
 from dynamo.kernel.model.record import Record, RecordId, Version
 from dynamo.kernel.wire.redundancy_messages import FileRef
 from dynamo.text.setting_changes import ChangeWarning, SettingChange
-
-T = TypeVar("T")
 
 
 class Files(Protocol):
@@ -209,7 +207,7 @@ class CoordinatorExtensions:
     coded: ErasureCodedReader | None = None
 
 
-def require_extension(feature: T | None, name: str) -> T:
+def require_extension[T](feature: T | None, name: str) -> T:
     """Return `feature`, or raise `UnsupportedFeature` if the node was built without it."""
     if feature is None:
         raise UnsupportedFeature(f"This request needs {name}, which this node was built without.")

@@ -10,7 +10,6 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence
 from operator import itemgetter
-from typing import TypeVar
 
 import attrs
 import msgspec
@@ -31,7 +30,6 @@ FETCH_KEYS = 128
 SAMPLE_ROWS = 64
 """The rows of a reply from which its number of files is estimated."""
 
-Reply = TypeVar("Reply", peer_messages.ScanReply, peer_messages.DeadRangeReply)
 
 _KEY = itemgetter(0)
 
@@ -127,7 +125,9 @@ class NodeScan:
             return self.first_exchange[1]
         return self._require_hint_holders(self.first_exchange[1])
 
-    async def send(self, op: PeerRequest[Reply], *, is_long: bool) -> Reply:
+    async def send[Reply: (peer_messages.ScanReply, peer_messages.DeadRangeReply)](
+        self, op: PeerRequest[Reply], *, is_long: bool
+    ) -> Reply:
         """Send a request to the node. Raises `NodeUnusable` or `HintsPending`."""
         if is_long and self.is_local:
             # Let the requests to peers go out first, so that all nodes read concurrently.
@@ -139,7 +139,9 @@ class NodeScan:
             raise NodeUnusable(self.node, isinstance(error, TimeoutError)) from None
         return self._require_hint_holders(reply)
 
-    def _require_hint_holders(self, reply: Reply) -> Reply:
+    def _require_hint_holders[Reply: (peer_messages.ScanReply, peer_messages.DeadRangeReply)](
+        self, reply: Reply
+    ) -> Reply:
         unscanned_holders = frozenset(reply.awaiting) - (self.nodes or frozenset(reply.awaiting))
         if unscanned_holders:
             long_down = reply.long_down if isinstance(reply, peer_messages.ScanReply) else ()

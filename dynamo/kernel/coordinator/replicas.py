@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from random import Random
-from typing import TypeVar
 
 from dynamo.errors import NotReady
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
@@ -26,8 +25,6 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import record_key
 from dynamo.kernel.model.record import WRITE_BYTES, RecordId
 from dynamo.kernel.wire.peer_messages import Scan
-
-T = TypeVar("T")
 
 
 class Replicas:
@@ -134,7 +131,7 @@ class Replicas:
         ):
             self.repairer.repair(*record_id, responses, quorum, epoch)
 
-    def scan_file(
+    def scan_file[T](
         self,
         bucket_id: bytes,
         quorum: QuorumOptions,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from math import inf
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -20,8 +20,6 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.quorum.hedging import HedgeTimer
 from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.runtime.outcomes import gather_results
-
-T = TypeVar("T")
 
 
 @attrs.define
@@ -41,7 +39,7 @@ class ScanHedger:
 
     started_at: float = attrs.Factory(lambda hedger: hedger.timer.clock.seconds(), takes_self=True)
 
-    async def run_on_all(
+    async def run_on_all[T](
         self, scans: Sequence[NodeScan], request: Callable[[NodeScan], Coroutine[Any, Any, T]]
     ) -> list[T]:
         """Run a request on several nodes concurrently. Raise the first error, or `HedgeWon`."""

@@ -14,7 +14,6 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from math import ceil, sqrt
-from typing import TypeVar
 
 import attrs
 import msgspec
@@ -49,8 +48,6 @@ COSTLY_HOSTS_MAX = 3
 RESTART_BACKOFF = 4
 """The factor by which each further restart needs more stale records. If restarts do not help, they
 thus repeat a bounded share of the work."""
-
-T = TypeVar("T")
 
 
 class _BacklogFound(Exception):
@@ -98,7 +95,7 @@ class Scanner:
     _covers: BoundedMap[object, tuple[str, ...] | None] = attrs.Factory(lambda: BoundedMap(64))
     """Cached covering sets of nodes, which are expensive to compute in a large cluster."""
 
-    async def scan(
+    async def scan[T](
         self,
         quorum: QuorumOptions,
         first_request: peer_messages.Scan,
@@ -175,7 +172,7 @@ class Scanner:
                 "listing", 0, quorum.r, describe_stranding(stranded_nodes, down_names)
             )
 
-    async def _run_attempt(
+    async def _run_attempt[T](
         self,
         quorum: QuorumOptions,
         first_request: peer_messages.Scan,

@@ -53,7 +53,7 @@ async def check_for_clone(identity: NodeIdentity, peer: Peer, address: str) -> b
     """Probe `address` for a clone of this node. Return True if this process must stop serving."""
     try:
         peer_info = await peer.hello(TIMEOUT_S)
-    except (DynamoError, ValueError):
+    except DynamoError, ValueError:
         return False  # No other process of this cluster answers there.
     local_info = identity.info()
     is_same_node = (peer_info.name, peer_info.cluster_name) == (

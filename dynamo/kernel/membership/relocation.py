@@ -136,7 +136,7 @@ class RelocationGuard:
     async def _greet(self, address: str) -> NodeInfo | None:
         try:
             return await self._dialer.dial("", address).hello(TIMEOUT_S)
-        except (DynamoError, ValueError):
+        except DynamoError, ValueError:
             return None
 
     def _release(self) -> None:

@@ -18,7 +18,9 @@ def position_before(key: bytes) -> bytes:
     return key and b"%b%c%b" % (key[:-1], key[-1] - 1, AFTER_ALL)
 
 
-def common_prefix_of(key: AnyStr, prefix: AnyStr, delimiter: AnyStr) -> AnyStr:
+def common_prefix_of[AnyStr: (bytes, str)](
+    key: AnyStr, prefix: AnyStr, delimiter: AnyStr
+) -> AnyStr:
     """Return the common prefix under which a key is rolled up, or an empty string if none."""
     end = key.find(delimiter, len(prefix)) if delimiter else -1
     return key[: end + len(delimiter) if end >= 0 else 0]

@@ -40,7 +40,6 @@ tests/kernel/test_worked_examples.py checks this.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from types import MappingProxyType
 from typing import NamedTuple
 
 import attrs
@@ -131,7 +130,7 @@ class _Side(NamedTuple):
     revision: int
     settings: Settings
     facts: BucketFacts = BucketFacts()
-    displaced: Settings = MappingProxyType({})
+    displaced: Settings = frozendict()
     """The bucket's own values of the settings that an earlier merge has left open."""
 
     @property
@@ -250,7 +249,7 @@ def _restore_sides(merged: Bucket, conflict: MergeConflict) -> list[_Side]:
     current = read_settings(merged.properties)
     older = current | {d.setting: d.older for d in _list_open_settings(merged)}
     younger = current | {d.setting: d.younger for d in _list_open_settings(merged)}
-    return list(map(_Side, conflict.created_ms, conflict.revisions, (older, younger)))
+    return list(map(_Side, conflict.created_ms, conflict.revisions, (older, younger), strict=False))
 
 
 def _is_result_of(conflict: MergeConflict, bucket: Bucket) -> bool:

@@ -163,7 +163,7 @@ def _intersect_policies(older: str | None, younger: str | None) -> Value:
 def _decode_object(text: str | None) -> dict[str, Any]:
     try:
         return dict(json.loads(text or "{}"))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return {}  # A damaged document must not block the merge.
 
 

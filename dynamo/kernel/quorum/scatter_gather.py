@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Sequence, Set
 from enum import Enum, auto
 from math import inf
-from typing import Generic, TypeVar
 
 from twisted.internet.defer import CancelledError, Deferred, TimeoutError
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -24,8 +23,6 @@ from dynamo.runtime import timeline
 POSTPONEMENT_MIN_S = 0.005
 """A hedge that is due sooner than this is sent at once."""
 
-K = TypeVar("K", bound=Hashable)
-T = TypeVar("T")
 
 log = make_logger()
 
@@ -46,7 +43,7 @@ class GatherPhase(Enum):
 _WAITING_PHASES = (GatherPhase.WAITING, GatherPhase.CHARGING)
 
 
-class ScatterGather(Generic[K, T]):
+class ScatterGather[K: Hashable, T]:
     """Collects responses of type `T` from several nodes.
 
     Requests are keyed by node name, or by a tuple that starts with it. `hedge_timer` sets the
@@ -298,7 +295,7 @@ def _node_of(key: Hashable) -> str:
     return str(key[0] if isinstance(key, tuple) else key)
 
 
-class HedgedRequest(ScatterGather[str, T]):
+class HedgedRequest[T](ScatterGather[str, T]):
     """A hedged request that queries nodes in preference order until `needed` have responded.
 
     The callback `send` sends it to one node. Each failure or hedging timeout adds the next node.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from random import Random
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import attrs
 from twisted.internet.interfaces import IReactorTime
@@ -46,9 +46,6 @@ REPLY_TIMEOUT_S = 60.0
 
 ROUND_ID_LIMIT = 2**62
 """Upper bound of the random round ids."""
-
-Candidate = TypeVar("Candidate", tuple[bytes, bytes, int], tuple[bytes, bytes, bytes])
-"""A bucket id, a key, and the tombstone fingerprint or content id to purge."""
 
 
 class PurgeResult(NamedTuple):
@@ -120,7 +117,7 @@ class PurgeRounds:
         )
         return f"{subject} must be up, because all members have to agree"
 
-    async def run(
+    async def run[Candidate: (tuple[bytes, bytes, int], tuple[bytes, bytes, bytes])](
         self,
         names: Sequence[str],
         batch: Sequence[Candidate],

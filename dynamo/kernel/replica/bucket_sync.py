@@ -216,7 +216,7 @@ async def _store(
     try:
         if updates:
             await table.merge(updates).addTimeout(timeout_s, clock)
-    except (StorageFault, Overloaded, TimeoutError):
+    except StorageFault, Overloaded, TimeoutError:
         table.apply_uncommitted(updates)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TypeVar
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -12,10 +11,8 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.kernel.wire.message import PeerRequest, Reply
 
-T = TypeVar("T")
 
-
-async def gather_replies(
+async def gather_replies[T](
     clock: IReactorTime, calls: Mapping[str, Deferred[T]], timeout_s: float
 ) -> tuple[dict[str, T], dict[str, BaseException]]:
     """Return the responses and errors by member, omitting members that exceed the timeout."""

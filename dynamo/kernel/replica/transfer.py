@@ -10,7 +10,7 @@ import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 from twisted.internet.interfaces import IReactorTime
@@ -39,7 +39,6 @@ NOTIFY_RETRY_S = 5.0
 RESENDS_MAX = 8
 """The limit on rounds of sending missing chunks for one record."""
 
-T = TypeVar("T")
 FetchChunk = Callable[[bytes], Awaitable[bytes]]
 
 
@@ -79,7 +78,7 @@ async def fetch_chunk(digest: bytes, holders: Sequence[Replica]) -> bytes:
     for holder in holders:
         try:
             return await holder.read_chunk(digest)
-        except (MissingChunks, Corrupt):
+        except MissingChunks, Corrupt:
             continue
         except (StorageFault, PeerFault, NotReady) as error:
             first_error = (
@@ -173,7 +172,7 @@ async def deliver_record(
     return reply.context
 
 
-async def store_sending_chunks(
+async def store_sending_chunks[T](
     view: ClusterView,
     target: Replica,
     store: Callable[[], Awaitable[T]],

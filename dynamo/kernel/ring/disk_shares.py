@@ -41,7 +41,9 @@ def divide_by_size(
     assignment = [-1] * partitions
     sizes = [size for size, _ in disks]
     totals = [_apportion(count, sizes) for count in accumulate(map(len, tiers), initial=0)]
-    tier_quotas = [list(map(sub, after, before)) for before, after in pairwise(totals)]
+    tier_quotas = [
+        list(map(sub, after, before, strict=False)) for before, after in pairwise(totals)
+    ]
     other_partitions = set(range(partitions)).difference(*tiers)
     for group, quotas in zip(
         [*tiers, other_partitions],
@@ -85,4 +87,4 @@ def _slot_scores(partitions: int, slot: int) -> tuple[list[float], list[float]]:
         low * draw if keeper == slot else low + (1 - low) * draw
         for low, draw, keeper in zip(lowest_scores, draws, keepers, strict=True)
     ]
-    return scores, list(map(min, lowest_scores, scores))
+    return scores, list(map(min, lowest_scores, scores, strict=False))

@@ -10,7 +10,6 @@ from __future__ import annotations
 import struct
 import zlib
 from collections.abc import Iterable
-from typing import Generic, TypeVar
 
 import msgspec
 from msgspec.structs import force_setattr, replace
@@ -51,7 +50,6 @@ SEAL_BYTES = 5
 DIGEST_BYTES_MAX = 255
 """The longest binary ETag that can be packed."""
 
-T = TypeVar("T")
 _encode = msgspec.msgpack.Encoder().encode
 _unpack_checksum = struct.Struct(">xI").unpack_from
 decode_record_payload = msgspec.msgpack.Decoder(Record).decode
@@ -92,7 +90,7 @@ class ScrubPosition(msgspec.Struct, frozen=True, array_like=True):
     key: bytes = b""
 
 
-class Codec(Generic[T]):
+class Codec[T]:
     """Encodes and decodes one type, without a checksum.
 
     `decode` raises `Corrupt` if the bytes have another format or type.
@@ -146,7 +144,7 @@ class RowSeal:
                 crc = zlib.crc32(row + data[SEAL_BYTES:], crcs[data[:1]])
                 if crc != _unpack_checksum(data)[0]:
                     return False
-        except (KeyError, struct.error):
+        except KeyError, struct.error:
             return False
         return True
 
@@ -163,7 +161,7 @@ class RowSeal:
         return payload
 
 
-class RowCodec(Generic[T]):
+class RowCodec[T]:
     """Encodes and decodes the values of one table, with a checksum (`RowSeal`).
 
     `decode` raises `Corrupt` if the row is damaged, misplaced or of another type.
@@ -280,7 +278,7 @@ def decode_scanned(row: ScannedRow) -> Record | None:
             if version.chunks:
                 force_setattr(version, "chunks", ())
                 force_setattr(version, "sizes", ())
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, IndexError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError, IndexError:
         return None
     return record
 
@@ -294,7 +292,7 @@ def decode_as_stored(row: ScannedRow) -> Record | None:
         return row
     try:
         return decode_record_payload(row[SEAL_BYTES:]) if row[0] in _RECORD_FORMATS else None
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, IndexError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError, IndexError:
         return None
 
 

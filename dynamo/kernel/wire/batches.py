@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from functools import reduce
 from operator import or_
 from types import GenericAlias
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec import defstruct
@@ -27,7 +27,6 @@ FORMAT = b"\x01"
 ENVELOPE = b"\x02"
 """Format byte of a batch with a sender header (`MessageOrigin`)."""
 
-M = TypeVar("M", bound=PeerMessage)
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -39,7 +38,7 @@ def encode_batch(batch: Sequence[PeerMessage], origin: MessageOrigin | None = No
     return ENVELOPE + _encode((origin, batch))
 
 
-class BatchDecoder(Generic[M]):
+class BatchDecoder[M: PeerMessage]:
     """Decodes batches of the given message types. Raises `TypeError` if two have the same tag."""
 
     def __init__(self, message_types: Sequence[type[M]]) -> None:

@@ -108,7 +108,7 @@ class ContextTokenCodec:
             token_bytes = base64.b64decode(
                 token + "=" * (-len(token) % 4), altchars=b"-_", validate=True
             )
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             raise _bad_context("The context is not valid. This cluster did not issue it.") from None
         for scheme in self.accepted_schemes():
             header = token_bytes[: 1 + scheme.size]
@@ -122,7 +122,7 @@ class ContextTokenCodec:
             )
         try:
             context = _decoder.decode(payload)
-        except (msgspec.MsgspecError, RecursionError):
+        except msgspec.MsgspecError, RecursionError:
             raise _bad_context("The context is not valid. This cluster did not issue it.") from None
         if len(context) > ACTORS_MAX or not all(
             0 < counter < COUNTER_LIMIT and 0 < len(actor) <= ACTOR_CHARS_MAX

@@ -6,7 +6,7 @@ tag of a deleted message is never used again. docs/internals/protocol.md lists a
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, Generic, TypeVar, get_args
+from typing import Any, ClassVar, get_args
 
 import attrs
 import msgspec
@@ -43,11 +43,7 @@ class PeerReply(PeerMessage, frozen=True):
     """The reply to a `PeerRequest`."""
 
 
-Reply = TypeVar("Reply", bound=PeerReply)
-_Reply_co = TypeVar("_Reply_co", bound=PeerReply, covariant=True)
-
-
-class PeerRequest(PeerMessage, Generic[_Reply_co], frozen=True):
+class PeerRequest[Reply: PeerReply](PeerMessage, frozen=True):
     """A request to another member. Its type argument is the type of its reply.
 
     Each subclass sets `lane`, and overrides the other class variables where they differ. It must

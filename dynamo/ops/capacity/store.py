@@ -68,7 +68,7 @@ class UsageHistoryStore:
                 rows = _SAMPLE.iter_unpack(data[_STEADY_SINCE.size :])
                 samples = tuple(map(UsageSample._make, rows))
                 self.history = UsageHistory(samples, *_STEADY_SINCE.unpack_from(data))
-        except (Corrupt, struct.error):
+        except Corrupt, struct.error:
             log.warn("The disk usage history is corrupt and has been reset. No file is lost.")
         self.measure()
 

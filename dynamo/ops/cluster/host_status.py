@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import TypeVar
 
 import attrs
 
@@ -14,15 +13,14 @@ from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.kernel.wire.traffic import TrafficReport
 
-T = TypeVar("T")
-Member = TypeVar("Member", MemberStatus, RingMember)
-
 _LIVENESSES = ("alive", "suspect", "dead", "left")
 _ROLES = ("active", "leaving", "joining")
 """Ring roles by precedence. A host reports the first one that any of its processes has."""
 
 
-def group_by_host(members: Iterable[Member]) -> dict[str, list[Member]]:
+def group_by_host[Member: (MemberStatus, RingMember)](
+    members: Iterable[Member],
+) -> dict[str, list[Member]]:
     """Return the processes of each host, by name."""
     members_by_name = {member.name: member for member in members}
     return {
@@ -64,7 +62,7 @@ def _storage_processes(processes: Sequence[MemberStatus]) -> Sequence[MemberStat
     return processes[1:] if disks and all(disk.index for disk in disks) else processes
 
 
-def _drop_none(values: Iterable[T | None]) -> list[T]:
+def _drop_none[T](values: Iterable[T | None]) -> list[T]:
     return [value for value in values if value is not None]
 
 

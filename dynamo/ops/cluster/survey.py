@@ -38,7 +38,7 @@ async def query_all_members(
         _failure_reason(errors.get(name)) if name in live_members else describe_absence(view, name)
         for name in missing
     )
-    return replies, list(map(SilentNode, missing, reasons))
+    return replies, list(map(SilentNode, missing, reasons, strict=False))
 
 
 def _failure_reason(error: BaseException | None) -> str:

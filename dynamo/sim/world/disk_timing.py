@@ -11,7 +11,7 @@ import random
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import attrs
 from twisted.internet.defer import Deferred, fail
@@ -28,8 +28,6 @@ WAKE_S = 0.0001
 SLOW_ODDS = 0.01
 """The probability that an operation takes `SLOW_FACTOR` times as long."""
 SLOW_FACTOR = 10
-
-T = TypeVar("T")
 
 
 class Scheduler(Protocol):
@@ -125,7 +123,7 @@ class SimPreloader(Preloader):
     def has_recent_miss(self) -> bool:
         return self._process.latency.has_cold_cache
 
-    def _read(self, call: Callable[[], T], /) -> Deferred[T]:
+    def _read[T](self, call: Callable[[], T], /) -> Deferred[T]:
         if self._process.dead:
             return self._process.never_fire()
         deferred: Deferred[T] = Deferred()
@@ -152,7 +150,7 @@ class SimCommitThread:
         self._sync_started_at = 0.0
         self._sync_ends_at = 0.0
 
-    def run(self, call: Callable[[], T], /) -> Deferred[T]:
+    def run[T](self, call: Callable[[], T], /) -> Deferred[T]:
         """Queue a call. After `stop` the Deferred fails with `NotReady`.
 
         If the process is dead, the Deferred never fires.

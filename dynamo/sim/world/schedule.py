@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine
 from heapq import heapify, heappop, heappush
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred, ensureDeferred
@@ -26,8 +26,6 @@ CANCELLED_MIN = 10_000
 
 WAIT_MAX_S = 3600.0
 """Timeout of `VirtualTimeScheduler.wait`; far above any client timeout."""
-
-T = TypeVar("T")
 
 
 @implementer(IDelayedCall)
@@ -159,7 +157,7 @@ class VirtualTimeScheduler:
             self.run_next()
         return True
 
-    def wait(self, work: Deferred[T] | Coroutine[Any, Any, T]) -> T:
+    def wait[T](self, work: Deferred[T] | Coroutine[Any, Any, T]) -> T:
         """Run calls until `work` has ended. Return its result, or raise its error."""
         results: list[Any] = []
         ensureDeferred(work).addBoth(results.append)

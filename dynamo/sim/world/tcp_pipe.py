@@ -18,8 +18,8 @@ WINDOW_BYTES = 256 * 1024
 SPLIT_ODDS = 0.01
 """Probability that a segment is split in two."""
 
-FIN = object()
-RESET = object()
+FIN = sentinel("FIN")
+RESET = sentinel("RESET")
 """End-of-stream sentinels, for an orderly close and for a reset."""
 
 

@@ -111,7 +111,7 @@ def test_the_spare_allows_for_dead_disks_and_shared_devices(seed: int) -> None:
     ("devices", "durability"), [("123456", 2), ("112233", 2), ("121345", 1), ("111111", 0)]
 )
 def test_only_replicas_on_one_device_lower_the_durability(devices: str, durability: int) -> None:
-    ring = Ring(map(RingMember, "abcdef", "xxyyzz"), 64, 3)
+    ring = Ring(map(RingMember, "abcdef", "xxyyzz", strict=False), 64, 3)
     domains = FailureDomains.from_devices(dict(zip("abcdef", devices, strict=True)))
     survey = survey_of(ring, availability=ClusterAvailability(domains=domains))
     assert (survey.durability, survey.spare_hosts, survey.grade.state) == (durability, 2, "healthy")

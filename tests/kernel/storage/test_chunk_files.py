@@ -7,7 +7,6 @@ import os
 import random
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 from unittest.mock import Mock
 
 import pytest
@@ -25,7 +24,6 @@ SIZE = 5 * BLOCK_BYTES + 123
 NOISE = random.Random(0).randbytes(SIZE)
 TEXT = NOISE.hex().encode()[:SIZE]
 
-T = TypeVar("T")
 
 pytestmark = pytest.mark.skipif(not chunk_files.HAS_ZSTD, reason="zstd is not installed")
 
@@ -54,7 +52,7 @@ class Shelf:
 def has_attributes(tmp_path: Path) -> None:
     try:
         os.setxattr(tmp_path, CHECKSUMS_ATTRIBUTE, b"")
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         pytest.skip("This file system keeps no extended attributes.")
 
 
@@ -259,7 +257,7 @@ def test_a_chunk_that_was_open_a_moment_ago_is_read_without_a_thread(
     shelf, clock, threaded = Shelf(tmp_path, data), Clock(), []
     is_in_memory = True
 
-    def run(call: Callable[[], T], /) -> Deferred[T]:
+    def run[T](call: Callable[[], T], /) -> Deferred[T]:
         threaded.append(call)
         return run_inline(call)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -18,8 +17,6 @@ from dynamo.kernel.storage.disk.preloader import (
 )
 from dynamo.runtime.worker_threads import run_inline
 from tests.support.disk import failing, now
-
-T = TypeVar("T")
 
 
 class TimedDisk:
@@ -208,7 +205,7 @@ def test_a_real_disk_is_measured_with_the_pages_that_a_thread_has_waited_for() -
     """Reading from memory waits for none."""
     calls: list[Callable[[], object]] = []
 
-    def run(call: Callable[[], T], /) -> Deferred[T]:
+    def run[T](call: Callable[[], T], /) -> Deferred[T]:
         calls.append(call)
         return run_inline(call)
 

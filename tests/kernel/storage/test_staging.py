@@ -163,7 +163,7 @@ def test_concurrent_uploads_find_their_chunks_after_a_sync(store: Store) -> None
 def require_attributes(path: Path) -> None:
     try:
         os.setxattr(path, "user.test", b"")
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         pytest.skip("This file system has no extended attributes.")
 
 

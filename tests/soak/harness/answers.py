@@ -138,7 +138,7 @@ class Http:
                     reader, writer = await asyncio.open_connection("127.0.0.1", port)
                 writer.write("\r\n".join([*lines, "\r\n"]).encode() + body)
                 answer = await _read(reader)
-        except (OSError, EOFError, TimeoutError):
+        except OSError, EOFError, TimeoutError:
             if writer is not None:
                 writer.close()
             return Answer(0)

@@ -57,7 +57,7 @@ _KNOWN_ACTIONS = {name.lower(): name for name in (*ACTIONS, *UNSUPPORTED_ACTIONS
 _IDENTITY_ACTIONS = (*_KNOWN_ACTIONS, *map(str.lower, ACCOUNT_ACTIONS))
 _AWS_ONLY = tuple(map(str.lower, sorted(AWS_ONLY)))
 
-_NOTHING = object()
+_NOTHING = sentinel("_NOTHING")
 """Replaces a list of actions or resources of which none exists in this store."""
 
 _NOT_S3 = r"(?!(?:s.?|.?3|3s|s.3|s3.|.s3|(?:aws|amazon)-?s3|aws|arn):)[a-z0-9-]+:"

@@ -112,5 +112,5 @@ def parse_rules(
             block=msgspec.json.decode(block, type=PublicAccessBlock) if block else OPEN,
             ownership=msgspec.convert(ownership or "ObjectWriter", Ownership),
         )
-    except (PolicyError, msgspec.MsgspecError):
+    except PolicyError, msgspec.MsgspecError:
         return BucketRules(private_acl(owner), is_readable=False, block=CLOSED)

@@ -156,7 +156,7 @@ def parse_grant_entry_name(name: str) -> Right | None:
         bucket_id, escaped_id, right, prefix = name.removeprefix(PERMISSION_PREFIX).split("/", 3)
         key_id = escaped_id.replace(",", "/")
         return Right(bytes.fromhex(bucket_id), key_id, msgspec.convert(right, RightName), prefix)
-    except (ValueError, msgspec.MsgspecError):
+    except ValueError, msgspec.MsgspecError:
         return None
 
 

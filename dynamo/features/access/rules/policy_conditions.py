@@ -258,7 +258,7 @@ def _matches_arn(pattern: str, value: str) -> bool:
     """Match an ARN against a pattern, one colon-separated component at a time."""
     patterns = pattern.split(":", 5)
     parts = value.split(":", 5)
-    return len(patterns) == len(parts) and all(map(matches_pattern, patterns, parts))
+    return len(patterns) == len(parts) and all(map(matches_pattern, patterns, parts, strict=True))
 
 
 def _is_in_network(cidr: str, value: str) -> bool:
@@ -301,7 +301,7 @@ def _make_comparison(
 def _is_valid(read: Callable[[str], object], text: str) -> bool:
     try:
         read(text)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return False
     return True
 

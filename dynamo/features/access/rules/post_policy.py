@@ -72,7 +72,7 @@ def decode_policy(text: str) -> FormPolicy:
     """Decode a base64 POST policy. Raise `BadFormPolicy` if it is malformed."""
     try:
         document = json.loads(_ESCAPE.sub(_unescape, base64.b64decode(text).decode()))
-    except (binascii.Error, ValueError, RecursionError):
+    except binascii.Error, ValueError, RecursionError:
         raise BadFormPolicy("Invalid JSON.") from None
     if not isinstance(document, dict):
         raise BadFormPolicy("Invalid JSON.")
@@ -112,7 +112,7 @@ def _parse_expiration(text: Any) -> float:
     try:
         # Python accepts a space instead of the T, but ISO 8601 does not.
         moment = datetime.fromisoformat("" if " " in text else text)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise BadFormPolicy(f"Invalid 'expiration' value: '{text}'") from None
     return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
 

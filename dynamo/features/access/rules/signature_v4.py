@@ -264,7 +264,7 @@ def _parse_presigned(line: SignedRequestParts, now: float) -> ClientSignature:
     try:
         algorithm, credential, time, names, value = _get_link_parameters(parameters)
         lifetime_s = int(parameters.get(b"X-Amz-Expires", b"604800"))
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise AccessDenied(
             "bad_link", "The presigned URL is incomplete. Copy all of it, or create a new one."
         ) from None
@@ -411,7 +411,7 @@ def read_http_date(text: bytes) -> float | None:
     try:
         moment = parsedate_to_datetime(text.decode("latin-1"))
         moment = moment.astimezone(UTC) if moment.tzinfo else moment.replace(tzinfo=UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return moment.timestamp() if moment.year >= 1970 else None
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -24,8 +24,6 @@ from dynamo.features.lifecycle.rules import LifecycleRule
 from dynamo.text.decoding import parse_json
 from dynamo.text.json_text import compact_json
 
-T = TypeVar("T")
-
 _LISTS = ("Statement", "Rules", "CORSRules")
 
 
@@ -42,7 +40,7 @@ class _AwsCors(msgspec.Struct, forbid_unknown_fields=True):
     rules: list[_AwsCorsRule] = msgspec.field(name="CORSRules")
 
 
-def read_document(value: Value, parse: Callable[[Any], T], source: str = "") -> T:
+def read_document[T](value: Value, parse: Callable[[Any], T], source: str = "") -> T:
     """Return `parse` of a document that is given as YAML or as JSON text.
 
     `source` names the file from which the text was read.
@@ -118,7 +116,7 @@ def normalize_policy(policy: Any) -> dict[str, Any] | None:
     return dict(json.loads(json.dumps(document), parse_float=str))
 
 
-def _parse_tree(tree: Value, parse: Callable[[Any], T]) -> T:
+def _parse_tree[T](tree: Value, parse: Callable[[Any], T]) -> T:
     document = tree.as_json()
     try:
         return parse(document)

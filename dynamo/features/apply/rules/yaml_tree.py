@@ -112,7 +112,7 @@ def parse_tree(text: str) -> Value:
     except yaml.reader.ReaderError as error:
         message = f"This line has the invisible character U+{error.character:04X}. Type it again."
         raise FileError(text.count("\n", 0, error.position) + 1, message) from None
-    except (RecursionError, ValueError, OverflowError):
+    except RecursionError, ValueError, OverflowError:
         message = "The file is nested too deeply, has a circular alias, or has an invalid escape."
         raise FileError(1, message) from None
 

@@ -98,7 +98,7 @@ def read_header(data: bytes) -> BackupHeader | None:
         if (version := msgspec.json.decode(data, type=_FormatVersionJson).format) > FORMAT:
             raise NewerFormat(version)
         header = msgspec.json.decode(data, type=BackupHeader)
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         return None
     return header if header.checksum == _checksum(header) else None
 
@@ -128,5 +128,5 @@ def _seal(aes: AESGCM, data: bytes, label: str, random_bytes: RandomBytes) -> by
 def _open(aes: AESGCM, ciphertext: bytes, label: str) -> bytes | None:
     try:
         return aes.decrypt(ciphertext[:NONCE_BYTES], ciphertext[NONCE_BYTES:], label.encode())
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         return None

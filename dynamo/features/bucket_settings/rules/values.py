@@ -150,7 +150,7 @@ def list_changes(old: BucketProperties | None, new: BucketProperties) -> list[Se
     for name in list_differing(read_settings(old), read_settings(new)):
         try:
             old_values, new_values = (_describe_entry(name, state) for state in (old, new))
-        except (ValueError, msgspec.MsgspecError):  # A damaged entry must remain replaceable.
+        except ValueError, msgspec.MsgspecError:  # A damaged entry must remain replaceable.
             old_values, new_values = ({name: state.document(name)} for state in (old, new))
         changes += [
             SettingChange(setting, value, new_values[setting])

@@ -246,7 +246,7 @@ class _Endpoint:
 
 @attrs.frozen
 class _PathFixingConnection:
-    """Restores a path that begins with `//`, to which `Agent` adds two slashes on Python 3.14."""
+    """Restores a path that begins with `//`, to which `Agent` adds two slashes."""
 
     protocol: Any
     path: bytes

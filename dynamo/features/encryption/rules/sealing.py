@@ -31,7 +31,7 @@ def unseal(sealing_key: bytes, key_id: str, sealed: bytes) -> str | None:
     ciphertext = sealed[NONCE_BYTES:]
     try:
         return ChaCha20Poly1305(sealing_key).decrypt(nonce, ciphertext, key_id.encode()).decode()
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         return None
 
 
@@ -54,7 +54,7 @@ def unwrap(
     for secret in filter(None, cluster_secrets):
         try:
             return ChaCha20Poly1305(_wrapping_key(secret)).decrypt(nonce, ciphertext, None), secret
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             continue
     return None
 

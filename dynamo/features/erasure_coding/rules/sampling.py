@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
-
 import attrs
 
 SAMPLE_MAX = 4096
 """Chunks that a sample keeps. Sums over more chunks are estimates, good to a few percent."""
 
-T = TypeVar("T")
-
 
 @attrs.define
-class ChunkSample(Generic[T]):
+class ChunkSample[T]:
     """Keeps the chunks whose digest is a multiple of `weight`, each with a value.
 
     The digest alone decides, so a chunk counts once however many files share it.

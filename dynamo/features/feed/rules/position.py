@@ -117,7 +117,7 @@ def decode_position(cursor: str, scope: Scope) -> Position:
         ) = msgspec.msgpack.decode(data, type=_PackedPosition)
         if not 0 <= sequence < ORDER_MAX or min(start_stamp, since_ms) < 0:
             raise ValueError("A number is out of its range.")
-    except (ValueError, msgspec.MsgspecError):
+    except ValueError, msgspec.MsgspecError:
         raise BadRequest(
             "bad_position",
             "after must be 0, or `next` from an earlier response with the same prefix.",

@@ -111,7 +111,7 @@ def parse_token(text: str, defaults: Claims | None = None) -> IdentityToken:
     try:
         parts = jwt.PyJWS().decode_complete(text, options={"verify_signature": False})
         claims = msgspec.json.decode(parts["payload"], type=dict[str, Any])
-    except (jwt.PyJWTError, ValueError, msgspec.MsgspecError, RecursionError):
+    except jwt.PyJWTError, ValueError, msgspec.MsgspecError, RecursionError:
         raise bad_token(
             "The token is not a signed JSON Web Token. It may be truncated, encrypted, or an "
             "opaque access token. Send an ID token."

@@ -139,7 +139,7 @@ def _pack_values(values: Iterable[str]) -> Iterator[str]:
     """Apply front coding: replace the prefix that a value shares with the previous one by control
     characters whose codes add up to its length."""
     for previous_value, value in pairwise(("", *values)):
-        length = sum(takewhile(bool, map(eq, previous_value, value[:-1])))
+        length = sum(takewhile(bool, map(eq, previous_value, value[:-1], strict=False)))
         repeats, remainder = divmod(length, _COUNT_MAX)
         yield chr(_COUNT_MAX) * repeats + chr(remainder) + value[length:]
 

@@ -96,7 +96,7 @@ def open_token(
         content = _decoder.decode(stream.decompress(plaintext))
         if stream.unused_data:
             return content, decode_facts(stream.unused_data)
-    except (InvalidTag, ValueError, msgspec.MsgspecError):
+    except InvalidTag, ValueError, msgspec.MsgspecError:
         return None
     return _correct_subject(content), LoginFacts()
 

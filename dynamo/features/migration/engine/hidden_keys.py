@@ -154,7 +154,7 @@ class HiddenKeySearch:
         try:
             date_s = int(parsedate_to_datetime(headers["last-modified"]).timestamp())
             size = int(headers["content-length"])
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             raise SourceError("The source's response lacks its date or size.", 200) from None
         date_ms = date_ms if date_ms // 1000 == date_s else max(date_s, 0) * 1000
         yield SourceEntry(

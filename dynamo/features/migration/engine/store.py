@@ -131,7 +131,7 @@ class SourceStore:
             if error.is_temporary:
                 raise error.to_failure() from None
             return ""
-        except (msgspec.MsgspecError, ValueError):
+        except msgspec.MsgspecError, ValueError:
             return ""
 
     def read_settings(self, bucket: str) -> SourceSettings:
@@ -280,7 +280,7 @@ def _read_export(client: SourceClient) -> Mapping[str, Json] | None:
     try:
         with ZipFile(BytesIO(_read_admin(client, "export-iam"))) as archive:
             return read_export(archive)
-    except (BadZipFile, KeyError, ValueError):
+    except BadZipFile, KeyError, ValueError:
         return None
     except SourceError as error:
         if "empty action" not in str(error):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import TypeVar
 
 import attrs
 from msgspec.structs import replace
@@ -37,8 +36,6 @@ from dynamo.kernel.model.formats.metadata import visible_meta
 from dynamo.kernel.model.formats.migration import ORIGIN_META
 from dynamo.kernel.model.formats.parts import Part
 from dynamo.kernel.model.formats.versions import DELETE_MARKER, NULL
-
-T = TypeVar("T")
 
 ATTEMPTS = 3
 """Attempts for a file, and within it for each segment."""
@@ -150,7 +147,7 @@ class VersionTransfer:
                 verifier = self._repeat(partial(self._send_segment, entry, segment, span, verifier))
                 sent_bytes = span[1]
             download = self._describe(copy, headers, verifier.conclude())
-        except (SourceError, ContentMismatch):
+        except SourceError, ContentMismatch:
             self.progress.advance(size=-sent_bytes)
             client.send("abort", protocol.UploadToRemove(*file_ref, upload_id))
             raise
@@ -187,7 +184,7 @@ class VersionTransfer:
             self.target.migrations.send(
                 "segments", segment, None, lambda: with_crc(read_pieces()), size + CRC_BYTES
             )
-        except (SourceError, Failure):
+        except SourceError, Failure:
             self.progress.advance(size=-read_bytes)
             raise
         return attempt_verifier
@@ -240,7 +237,7 @@ class VersionTransfer:
             client.send("files", request, list[RecordOutcome], lambda: body, sum(map(len, body)))
         )
 
-    def _send_repeatedly(
+    def _send_repeatedly[T](
         self, items: list[T], send: Callable[[list[T]], list[RecordOutcome]]
     ) -> Iterator[tuple[T, str]]:
         """Yield each item with "", or with the reason why the cluster has not accepted it."""
@@ -260,7 +257,7 @@ class VersionTransfer:
                     failed_items.append(item)
             items = failed_items
 
-    def _repeat(self, work: Callable[[], T]) -> T:
+    def _repeat[T](self, work: Callable[[], T]) -> T:
         """Repeat a transfer that was damaged or broken off. Requests have their own retries."""
         for attempt in range(1, ATTEMPTS):
             try:

@@ -9,13 +9,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Hashable, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from dynamo.features.migration.rules.entries import Headers, read_attributes, read_meta
 from dynamo.features.migration.rules.protocol import Attributes
 from dynamo.features.tags.rules import decode_tags
-
-T = TypeVar("T", bound=Hashable)
 
 
 class DriveState(NamedTuple):
@@ -58,7 +56,7 @@ def compare_drives(states: Sequence[DriveState], set_size: int) -> Agreement:
     )
 
 
-def find_acknowledged(drive_counts: Counter[T], set_size: int) -> T | None:
+def find_acknowledged[T: Hashable](drive_counts: Counter[T], set_size: int) -> T | None:
     """Return the only value that a majority can have, whatever is on the missing drives."""
     size = max(set_size, drive_counts.total())
     missing = size - drive_counts.total()

@@ -169,8 +169,8 @@ def read_versions(meta: bytes) -> list[DriveVersion]:
         count = body[2] if body[2] < 0x80 else int.from_bytes(body[3 : 3 + _count_bytes(body[2])])
         array_start = b"\xdd" + (3 + 2 * count).to_bytes(4)
         fields = msgspec.msgpack.decode(array_start + body)
-        return list(map(_read_version, fields[3::2], fields[4::2]))
-    except (msgspec.MsgspecError, LookupError, TypeError, OverflowError, AssertionError):
+        return list(map(_read_version, fields[3::2], fields[4::2], strict=False))
+    except msgspec.MsgspecError, LookupError, TypeError, OverflowError, AssertionError:
         raise ValueError("has an unknown format") from None
 
 

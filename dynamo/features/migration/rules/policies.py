@@ -37,7 +37,7 @@ def convert_minio_policy(text: str) -> str:
         statements = [s for s in policy["Statement"] if _names_everybody(s["Principal"])]
         if any(statement["Effect"] == "Deny" for statement in statements):
             statements = [_limit_to_anonymous(_deny_versions(s)) for s in statements]
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+    except ValueError, LookupError, TypeError, AttributeError, RecursionError:
         raise PolicyError("It is not a policy in MinIO's format.") from None
     if statements == policy["Statement"]:
         return text

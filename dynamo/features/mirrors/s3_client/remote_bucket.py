@@ -53,7 +53,7 @@ RETRY_DELAYS_S = (0.2, 1.0, 5.0)
 _SLICES_PER_S = 10
 
 Headers = Mapping[bytes, bytes]
-PieceSource = Callable[[], AsyncGenerator[bytes, None]]
+PieceSource = Callable[[], AsyncGenerator[bytes]]
 
 
 class ChecksummedPayload(NamedTuple):
@@ -218,7 +218,7 @@ class RemoteBucketClient:
             with suppress(RuntimeError):  # The connection is still reading it, and will close it.
                 await pieces.aclose()
 
-    async def _throttle_body(self, body: ChecksummedPayload) -> AsyncGenerator[bytes, None]:
+    async def _throttle_body(self, body: ChecksummedPayload) -> AsyncGenerator[bytes]:
         """Yield a body within the bandwidth limit shared by all requests of this mirror."""
         rate = self.remote.bytes_per_s
         pieces = _yield_once(body.data) if isinstance(body.data, bytes) else body.data()
@@ -300,7 +300,7 @@ def read_xml(response: TargetResponse) -> Element:
     return root
 
 
-async def _yield_once(data: bytes) -> AsyncGenerator[bytes, None]:
+async def _yield_once(data: bytes) -> AsyncGenerator[bytes]:
     yield data
 
 

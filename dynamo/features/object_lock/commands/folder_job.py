@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from tempfile import TemporaryFile
 from threading import Lock
-from typing import IO, Any, NamedTuple, TypeVar
+from typing import IO, Any, NamedTuple
 
 import click
 
@@ -25,8 +25,6 @@ from dynamo.text.phrases import format_count
 CONCURRENT_VERSIONS = 4
 FAILURES_MAX = 100
 """A change stops after this many failed requests."""
-
-_Command = TypeVar("_Command", bound=Callable[..., Any])
 
 
 class FolderOptions(NamedTuple):
@@ -48,7 +46,7 @@ class FolderOptions(NamedTuple):
             raise click.UsageError("--dry-run needs a change. Leave it out to list the locks.")
 
 
-def with_folder_options(command: _Command) -> _Command:
+def with_folder_options[Command: Callable[..., Any]](command: Command) -> Command:
     for *names, text in (
         ("--dry-run", "With -r, list the versions that would change, and change nothing."),
         ("--unlocked", "With -r, list the current and old versions that lack this lock."),

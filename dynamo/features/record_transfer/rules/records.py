@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import cache
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 from msgspec.structs import fields, replace
@@ -19,8 +19,6 @@ from dynamo.kernel.model.documents import Document, Documents, join_documents
 from dynamo.kernel.model.formats.metadata import KEY_META
 from dynamo.kernel.model.formats.versions import NULL, record_key
 from dynamo.kernel.model.record import Version
-
-S = TypeVar("S", bound=msgspec.Struct)
 
 Count = Annotated[int, msgspec.Meta(ge=0)]
 
@@ -163,7 +161,7 @@ def non_default_fields(
     }
 
 
-def with_fields(struct: S, saved: Mapping[str, Any]) -> S:
+def with_fields[S: msgspec.Struct](struct: S, saved: Mapping[str, Any]) -> S:
     """Apply saved fields to a struct. Raise `BadRequest` for a field unknown to this release."""
     if not saved:
         return struct

@@ -135,5 +135,5 @@ def _fetch_node_name(session: Session, url: str) -> str:
         with closing(connection):
             connection.request("GET", PROBE_PATH)
             return host_of(connection.getresponse().getheader(NODE_HEADER, ""))
-    except (OSError, HTTPException, UnicodeError):
+    except OSError, HTTPException, UnicodeError:
         return ""

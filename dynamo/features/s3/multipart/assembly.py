@@ -111,7 +111,7 @@ class Completion:
             assert write_result.version is not None
             version = write_result.version
             version_id = write_result.version_id
-        except (NoSuchUpload, InvalidPart, PreconditionFailed):
+        except NoSuchUpload, InvalidPart, PreconditionFailed:
             # Another attempt may already have completed the upload.
             completed_object = await find_completed_object(self.coordinator, self.name)
             if completed_object is None and attempt and await outcome.has_receipt(attempt):

@@ -81,7 +81,7 @@ async def _copy_part(
 
 async def _stream_while_connected(
     call: S3Call, pieces: AsyncIterator[bytes]
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     async for piece in pieces:
         require_client(call.request.check_client_left)
         yield piece

@@ -323,7 +323,7 @@ class FileContentService:
 
     async def _stream_stored(
         self, read_result: ReadResult, version: Version, start: int, stop: int
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yield bytes of one version as they are stored, like `stream`, but never decrypted."""
         if not version.chunk_size:
             yield version.body[start:stop]
@@ -355,7 +355,7 @@ class FileContentService:
 
     def _stream_spans(
         self, spans: ChunkSpans, origin: ChunkOrigin, keepers: Sequence[Replica]
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Yield the bytes of spans. The `keepers` keep their chunks until the download ends."""
         bodies = self.bodies
         reader_id = bodies.rng.randbytes(12).hex()
@@ -399,5 +399,5 @@ def _record_id(read_result: ReadResult) -> RecordId:
     return read_result.bucket_id or read_result.bucket.bucket_id, key.encode()
 
 
-async def _stream_inline(body: bytes) -> AsyncGenerator[bytes, None]:
+async def _stream_inline(body: bytes) -> AsyncGenerator[bytes]:
     yield body

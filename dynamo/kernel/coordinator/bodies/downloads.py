@@ -371,7 +371,7 @@ def _split_spans(spans: ChunkSpans) -> Iterator[tuple[int, ChunkSpan]]:
 
 async def send_spans(
     spans: ChunkSpans, origin: ChunkOrigin, lease: ChunkLease, budget: MemoryBudget
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Yield the bytes of the spans in pieces, acquiring and releasing `lease`."""
     stall_timer = ClientStallTimer(budget)
     if not spans:

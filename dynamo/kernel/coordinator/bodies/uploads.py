@@ -166,7 +166,7 @@ class StreamedBody:
         pieces = [self._buffer[:size]]
         remaining_bytes = size - len(self._buffer[:size])
         self._buffer = self._buffer[size:]
-        # With a default, `anext` of Python 3.11 fails if an awaited Deferred fires with a tuple.
+        # With a default, `anext` fails if an awaited Deferred fires with a tuple.
         try:
             while remaining_bytes and (piece := await anext(self.pieces)):
                 pieces.append(piece[:remaining_bytes])

@@ -291,7 +291,7 @@ class BucketRegister:
                 return await response.addTimeout(timeout, self.clock)
             except StorageFault:
                 raise
-            except (DynamoError, TimeoutError):
+            except DynamoError, TimeoutError:
                 if not may_be_up(self.view, name) or self._now() + RETRY_S >= deadline:
                     raise
             await deferLater(self.clock, RETRY_S)  # type: ignore[arg-type]

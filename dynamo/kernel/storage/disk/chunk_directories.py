@@ -67,7 +67,7 @@ class ChunkDirectory:
         """List the chunks in sorted order. Raises `StorageFault`."""
         try:
             return sorted(filter(None, map(parse_digest, os.listdir(self.path))))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return []
         except OSError as error:
             raise StorageFault(f"The chunks cannot be listed: {error.strerror}") from error

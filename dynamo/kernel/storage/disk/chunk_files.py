@@ -26,10 +26,7 @@ from itertools import accumulate, pairwise
 from awscrt.checksums import combine_crc32c, crc32c
 
 try:
-    if sys.version_info >= (3, 14):
-        from compression import zstd
-    else:
-        from backports import zstd
+    from compression import zstd
 except ImportError:  # The module is optional when CPython is built.
     HAS_ZSTD = False
 else:
@@ -84,7 +81,7 @@ def compress(digest: bytes, data: bytes) -> bytes | None:
     frame_ends = [*accumulate(map(len, frames), initial=header_bytes)]
     if frame_ends[-1] > len(data) * (1 - SAVING_MIN):
         return None
-    entries = map(_ENTRY.pack, frame_ends[1:], _compute_checksums(digest, blocks))
+    entries = map(_ENTRY.pack, frame_ends[1:], _compute_checksums(digest, blocks), strict=False)
     return b"".join([_HEADER.pack(_SKIPPABLE_MAGIC, header_bytes - 8, digest), *entries, *frames])
 
 

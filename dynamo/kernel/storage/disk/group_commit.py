@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from enum import Enum, auto
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred, fail
@@ -33,7 +33,6 @@ delayed."""
 GATHER_MAX_S = 0.005
 QUEUE_MAX = 20_000
 
-T = TypeVar("T")
 
 Settle = Callable[[Any], Any]
 """A callback that maps a committed job's result to the value that its caller receives."""
@@ -116,7 +115,7 @@ class GroupCommitter:
         previous, self._run = self._run, run
         return previous
 
-    def between_commits(self, call: Callable[[], T]) -> Deferred[T]:
+    def between_commits[T](self, call: Callable[[], T]) -> Deferred[T]:
         """Run a blocking call on the commit thread, outside any transaction."""
         return self._run(call)
 

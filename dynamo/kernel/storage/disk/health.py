@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail
@@ -19,8 +19,6 @@ from dynamo.kernel.storage.disk.quarantined_data import QuarantinedData
 from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.worker_threads import Executor
-
-T = TypeVar("T")
 
 FAULT_REPORTED_S = 30.0
 """Seconds for which a disk error is still reported after its last occurrence."""
@@ -99,7 +97,7 @@ class DiskHealthTracker:
     def watch(self, component: str, run: Executor) -> Executor:
         """Wrap an executor so that its progress and errors are recorded under `component`."""
 
-        def run_watched(call: Callable[[], T], /) -> Deferred[T]:
+        def run_watched[T](call: Callable[[], T], /) -> Deferred[T]:
             if not self._in_flight[component]:
                 self._progress_at[component] = self._seconds()
             self._in_flight[component] += 1
@@ -117,7 +115,7 @@ class DiskHealthTracker:
         """
         run_watched = self.watch(component, run)
 
-        def run_guarded(call: Callable[[], T], /) -> Deferred[T]:
+        def run_guarded[T](call: Callable[[], T], /) -> Deferred[T]:
             if self._in_flight[component] >= threads and self.is_stalled(component, HANG_TIMEOUT_S):
                 if self.check_blocked():
                     return fail(NotReady(UNRESPONSIVE_MESSAGE))
@@ -218,7 +216,7 @@ class DiskHealthTracker:
             else 0
         )
 
-    def _record_outcome(self, result: T, component: str) -> T:
+    def _record_outcome[T](self, result: T, component: str) -> T:
         self._in_flight[component] -= 1
         self._progress_at[component] = self._seconds()
         outcomes: Sequence[object] = result if isinstance(result, list) else ()

@@ -51,7 +51,7 @@ def read_label(data_dir: Path) -> ChunkDirectoryLabel | None:
             ChunkDirectoryLabel(node, store, run, int(commit)) for node, store, run, commit in names
         ]
         latest_label = max(labels, key=lambda label: label.commit)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return latest_label if len(labels) == 1 else latest_label._replace(run="")
 

@@ -130,7 +130,7 @@ def choose_format(folder: str) -> dict[str, Any]:
 def _can_map(size: int) -> bool:
     try:
         mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE, prot=0).close()
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         return False
     return True
 

@@ -12,7 +12,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import attrs
 from twisted.internet.interfaces import IReactorTime
@@ -23,8 +22,6 @@ from dynamo.runtime.worker_threads import Executor
 
 POLL_S = 0.05
 WAIT_MAX_S = 5.0
-
-T = TypeVar("T")
 
 
 class SpaceHeld(Exception):
@@ -53,7 +50,7 @@ class OptionalCopies:
         ):
             raise SpaceHeld
 
-    async def run_write(self, run: Executor, write: Callable[[bool], T]) -> T:
+    async def run_write[T](self, run: Executor, write: Callable[[bool], T]) -> T:
         """Run `write(may_wait)`, and repeat it while it raises `SpaceHeld`."""
         deadline = self._clock.seconds() + WAIT_MAX_S
         while True:

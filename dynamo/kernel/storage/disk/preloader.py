@@ -15,7 +15,6 @@ import resource
 import threading
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from twisted.internet.defer import Deferred
 
@@ -53,8 +52,6 @@ PREFETCHES_PER_MISS = 20
 PREFETCH_BUDGET_MAX = 1000
 """The maximum number of consecutive prefetches that find their data already cached. Each cache miss
 allows `PREFETCHES_PER_MISS` more."""
-
-T = TypeVar("T")
 
 
 def count_page_faults() -> int:
@@ -113,7 +110,7 @@ class Preloader:
         """True while record reads often miss the page cache, as they do after startup."""
         return self._miss_rate > COLD_MISS_RATE
 
-    def call(self, read: Callable[[], T]) -> Deferred[T]:
+    def call[T](self, read: Callable[[], T]) -> Deferred[T]:
         """Run `read` in a reader thread, and return its result."""
 
         def timed_read() -> T:
@@ -174,7 +171,7 @@ class Preloader:
         """Record the latency of a prefetch, as zero if it finished before its data was needed."""
         self._add_sample(0.0 if has_ended else self.seconds() - started_at, 1)
 
-    def measure_index_read(self, read: Callable[[], T]) -> T:
+    def measure_index_read[T](self, read: Callable[[], T]) -> T:
         """Run a metadata read in the calling thread, and update the cache miss rate."""
         faults_before = self._count_faults()
         result = read()

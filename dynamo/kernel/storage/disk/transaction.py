@@ -9,16 +9,14 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from dynamo.errors import StorageFault, StorageFull
 from dynamo.kernel.storage.disk.changed_rows import ChangedKeys, RowBeforeImages
 from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX, Job, Transaction
 
-J = TypeVar("J", bound=Callable[..., Any])
 
-
-def frees_space(job: J) -> J:
+def frees_space[J: Callable[..., Any]](job: J) -> J:
     """Mark a job as allowed on a full disk.
 
     It must free space, or only replace small rows needed to add capacity, such as a layout vote.

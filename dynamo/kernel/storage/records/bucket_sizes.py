@@ -31,10 +31,10 @@ class BucketSize(NamedTuple):
     """Bytes of all versions of files and auxiliary keys."""
 
     def plus(self, other: BucketSize) -> BucketSize:
-        return BucketSize(*map(add, self, other))
+        return BucketSize(*map(add, self, other, strict=True))
 
     def minus(self, other: BucketSize) -> BucketSize:
-        return BucketSize(*map(sub, self, other))
+        return BucketSize(*map(sub, self, other, strict=True))
 
 
 NO_FILES = BucketSize()
@@ -103,12 +103,14 @@ def store_size_changes(txn: Transaction, changes: Iterable[tuple[bytes, BucketSi
         else:
             txn.delete("meta", row)
     if sizes:
-        write_fact(txn, TOTALS_KEY, _PAIR.pack(*map(add, read_totals(txn), (objects, size))))
+        write_fact(
+            txn, TOTALS_KEY, _PAIR.pack(*map(add, read_totals(txn), (objects, size), strict=True))
+        )
 
 
 def correct_totals(txn: Transaction, excess: tuple[int, int]) -> None:
     """Correct the node's totals by an earlier result of `totals_excess`."""
-    write_fact(txn, TOTALS_KEY, _PAIR.pack(*map(sub, read_totals(txn), excess)))
+    write_fact(txn, TOTALS_KEY, _PAIR.pack(*map(sub, read_totals(txn), excess, strict=True)))
 
 
 def totals_excess(view: View) -> tuple[int, int]:

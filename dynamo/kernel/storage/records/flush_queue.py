@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Collection
-from typing import TypeVar
 
 import attrs
 from twisted.internet.defer import Deferred, fail
@@ -19,8 +18,6 @@ from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.quorum.barriers import KeyWatches, WorkInFlight
 from dynamo.kernel.storage.disk.chunks import Chunks
 from dynamo.kernel.storage.disk.group_commit import QUEUE_MAX
-
-T = TypeVar("T")
 
 
 @attrs.define(eq=False, repr=False)
@@ -45,7 +42,7 @@ class ChunkFlushQueue:
             Deferred.fromCoroutine(self._flush_queued())
         return turn
 
-    def delay(
+    def delay[T](
         self, record_id: RecordId, digests: Collection[bytes], submit: Callable[[], Deferred[T]]
     ) -> Deferred[T]:
         """Call `submit` after the flush of these chunks, even if the result is cancelled."""

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -38,7 +38,6 @@ CORRUPT_ROW = b"\x00"
 SCANNED_ROW_BYTES_MAX = 768
 """A longer row is mostly content, which a scan leaves out rather than sending the row as it is."""
 
-T = TypeVar("T")
 
 _decode_owned = RECORD_ROWS[RECORDS].decode_summary_or_row
 
@@ -116,7 +115,7 @@ class RecordReader:
 
     # Reads that do not block the reactor on a slow disk.
 
-    def read_in_thread(self, read: Callable[[View], T]) -> Deferred[T]:
+    def read_in_thread[T](self, read: Callable[[View], T]) -> Deferred[T]:
         """Run `read` on the last commit, in a reader thread."""
         return self.preloader.call(lambda: read(self.engine.view()))
 
@@ -143,7 +142,7 @@ class RecordReader:
             return self.preload([(bucket_id, key)], with_body=with_body).addCallback(read)
         return read()
 
-    def when_loaded(
+    def when_loaded[T](
         self, record_ids: Sequence[RecordId], callback: Callable[[], T]
     ) -> T | Deferred[T]:
         """Call `callback` once the metadata of these records can be read without blocking."""

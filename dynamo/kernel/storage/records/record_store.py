@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from itertools import chain
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred, succeed
@@ -81,7 +81,6 @@ SIBLING_COUNTS_MAX = 1000
 _CHUNKS = attrgetter("chunks")
 _IS_DELETED = attrgetter("deleted")
 
-T = TypeVar("T")
 
 log = make_logger()
 
@@ -454,7 +453,7 @@ class RecordStore(RecordReader):
         if self._retired_epoch and self._retired_epoch == actor_epochs.epoch_number(txn):
             actor_epochs.advance_actor_epoch(txn)
 
-    def submit_versions(
+    def submit_versions[T](
         self,
         record_id: RecordId,
         versions: Sequence[Version],
@@ -486,7 +485,7 @@ class RecordStore(RecordReader):
     def _find_staged_chunks(self, versions: Sequence[Version]) -> set[bytes]:
         return self.chunks.find_unsynced(chain.from_iterable(map(_CHUNKS, versions)))
 
-    def submit(
+    def submit[T](
         self, work: Callable[[Transaction, CommitEffects], T], *, frees_space: bool, writes: int = 1
     ) -> Deferred[T]:
         """Commit a job, and apply its side effects before the Deferred fires.
@@ -504,7 +503,7 @@ class RecordStore(RecordReader):
             job.frees_space = True  # type: ignore[attr-defined]
         return self.committer.submit(job, self._apply_effects, writes)
 
-    def _apply_effects(self, outcome: tuple[T, CommitEffects]) -> T:
+    def _apply_effects[T](self, outcome: tuple[T, CommitEffects]) -> T:
         result, effects = outcome
         self.dead_ranges.invalidate(effects.record_changes + effects.unindexed_changes)
         if effects.index_changes:

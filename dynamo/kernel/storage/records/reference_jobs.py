@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -35,8 +35,7 @@ from dynamo.kernel.storage.records.record_reader import RecordReader
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Lock
 
-T = TypeVar("T")
-Work = Callable[[Transaction, CommitEffects], T]
+type Work[T] = Callable[[Transaction, CommitEffects], T]
 log = make_logger()
 
 FAILED_LISTS_MAX = 3
@@ -46,7 +45,7 @@ FAILED_LISTS_MAX = 3
 class RecordWriter(Protocol):
     """The record store, which commits jobs and deletes chunks."""
 
-    def submit(self, work: Work[T], /, *, frees_space: bool) -> Deferred[T]: ...
+    def submit[T](self, work: Work[T], /, *, frees_space: bool) -> Deferred[T]: ...
 
     def try_discard_chunks(self, digests: Sequence[bytes]) -> Deferred[None]: ...
 
@@ -109,10 +108,10 @@ class BatchedReferenceCounter:
         if list_numbers := self.retained_lists.pop(upload, None):
             self._decrement_lock.run(release, list_numbers).addErrback(_log_release_failure)
 
-    def submit(self, work: Work[T], *, frees_space: bool) -> Deferred[T]:
+    def submit[T](self, work: Work[T], *, frees_space: bool) -> Deferred[T]:
         return self.writer.submit(work, frees_space=frees_space)
 
-    def store(
+    def store[T](
         self,
         record_id: RecordId,
         versions: Sequence[Version],
@@ -167,7 +166,7 @@ class BatchedReferenceCounter:
         ]
         return lists, chunk_references.group_chunks(lists)
 
-    async def _count_then_commit(
+    async def _count_then_commit[T](
         self,
         record_id: RecordId,
         lists: ChunkLists,

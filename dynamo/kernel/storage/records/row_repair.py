@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence, Set
 from functools import partial
-from typing import TypeVar
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -29,8 +28,6 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.row_codec import RECORD_ROWS, SCRUB_POSITION, ScrubPosition
 from dynamo.kernel.storage.row_summaries import needs_row_summary
 
-T = TypeVar("T")
-
 SCRUB_POSITION_KEY = b"scrubbing"
 """The row of `meta` with the position of the scrub."""
 
@@ -45,7 +42,7 @@ def read_scrub_position(view: View) -> ScrubPosition:
         return ScrubPosition()
 
 
-async def read_from_device(records: RecordStore, read: Callable[[View], T]) -> T:
+async def read_from_device[T](records: RecordStore, read: Callable[[View], T]) -> T:
     """Run `read` on the device's rows. Then rewrite those that are intact only in the cache."""
     decayed_rows: list[tuple[str, bytes]] = []
 

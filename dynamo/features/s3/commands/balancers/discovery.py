@@ -56,7 +56,7 @@ def resolve_names(names: Collection[str]) -> dict[str, str]:
 def _resolve_name(name: str) -> str:
     try:
         family, *_, address = min(socket.getaddrinfo(name, None), key=lambda entry: entry[0])
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return ""
     return f"[{address[0]}]" if family == socket.AF_INET6 else str(address[0])
 
