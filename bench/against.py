@@ -9,8 +9,6 @@ On three nodes, every node owns every object; on five, two in five requests reac
 strict quorum) and `s3` (the same through S3, with signature verification).
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 from collections.abc import Iterator, Mapping, Sequence

@@ -8,8 +8,6 @@ without mapped files.
     make bench NAME=aged ARGS='--only jobs --jobs 100000'
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 from pathlib import Path

@@ -4,8 +4,6 @@ The files' records and index rows are written directly into a stopped node's sto
 deleted. One client then alternates PUTs and GETs, during the compaction and for up to 20 s after.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import closing

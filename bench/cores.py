@@ -8,8 +8,6 @@ bound for this machine.
 `--rest` measures the CPU time and memory of an idle host.
 """
 
-from __future__ import annotations
-
 import resource
 import shutil
 import subprocess

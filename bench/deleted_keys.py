@@ -5,8 +5,6 @@ tombstone is purged. The benchmark fails unless each client finds the directory,
 overwrite leaves only the new rows. It needs `pip install 's3fs>=2025' 'dask[dataframe]'`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from importlib import import_module

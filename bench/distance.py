@@ -4,8 +4,6 @@ The nodes run in the simulator, so every machine gives the same result. It inclu
 time, but neither CPU time nor TCP slow start, which both add to large transfers on a real network.
 """
 
-from __future__ import annotations
-
 import argparse
 from functools import partial
 

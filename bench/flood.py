@@ -4,8 +4,6 @@ A few clients write and read small and large objects, first alone, then alongsid
 and stalled uploads and downloads. Reports their latency and rejections, and the node's peak memory.
 """
 
-from __future__ import annotations
-
 import http.client
 import random
 import socket

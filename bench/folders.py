@@ -4,8 +4,6 @@ Records are written directly into three stopped nodes' stores, without the index
 do not use. Each size has its own cluster, and the clusters take turns.
 """
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator, Sequence

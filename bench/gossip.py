@@ -5,8 +5,6 @@ from the counters of idle nodes. It includes 28 bytes of IP and UDP headers per 
 periodic state exchanges over TCP.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import signal

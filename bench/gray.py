@@ -18,8 +18,6 @@ A store is `ours`, a commit of this repository, `minio` or `garage`.
 `make bench NAME=peers ARGS=--help` lists the other programs.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

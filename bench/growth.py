@@ -4,8 +4,6 @@ A start follows `kill -9`, and ends when the Merkle trees are ready for repair. 
 and reads from the page cache, so its rates are limits of the CPU, not of the disk.
 """
 
-from __future__ import annotations
-
 import json
 
 from bench.harness.clusters import scratch_folder

@@ -6,8 +6,6 @@ replica placement, and kills a process and a host under load. Times are virtual,
 machine-independent.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 from collections import Counter

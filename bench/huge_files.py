@@ -5,8 +5,6 @@ parts are written directly. The requests are real, and boto3 sends them with its
 The files take about 2 GB of disk space. Use an idle machine: starved nodes seem idle too early.
 """
 
-from __future__ import annotations
-
 import http.client
 import os
 import threading

@@ -5,8 +5,6 @@ table has the CPU time of all nodes for a page. The second has the latency of 4 
 another client sends to the same node at a fixed rate.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import math

@@ -16,8 +16,6 @@ build it, and the script prints how long that takes. There are few partitions, b
 the number of members. docs/reference/limits.md says how many partitions a real cluster should have.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

@@ -7,8 +7,6 @@ Reports the peak growth of a node's anonymous memory over idle, which includes u
 such as OpenSSL buffers and heap fragmentation.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -4,8 +4,6 @@ The nodes are simulated, so every machine gives the same result. The bucket is l
 through S3, and the requests go to each node in turn. A message includes its reply.
 """
 
-from __future__ import annotations
-
 from bench.harness.report import add_quick, format_table, make_parser, publish
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.sim import node_logs

@@ -6,8 +6,6 @@ a first run and 100 further uploads. For the memory, `dynamo migrate` copies eac
 into one new node. minio and rclone must be on the PATH.
 """
 
-from __future__ import annotations
-
 import compileall
 import json
 import os

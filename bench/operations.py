@@ -9,8 +9,6 @@ Each operation does a fixed amount of work, through one of three servers. Each g
 servers, which take turns. `make bench NAME=peers ARGS=--help` explains how to install MinIO.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import io

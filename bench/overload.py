@@ -7,8 +7,6 @@ Clients send S3 PUTs and GETs of 4 KiB in equal numbers. HAProxy runs the config
     latency    the normal rate: healthy, from the kill of a node, and from the start of a new node
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

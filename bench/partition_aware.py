@@ -4,8 +4,6 @@ The same program writes and reads files of 4 KiB with an access key, in turns wi
 `partition_aware`. It needs haproxy, whose CPU time is not counted.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections import defaultdict

@@ -15,8 +15,6 @@ program. It needs haproxy, wrk, curl, openssl and ip, and the other stores on th
 Delayed ACKs are turned off for all stores.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import ExitStack
 

@@ -5,8 +5,6 @@ while a client reads small files from the first. MinIO has half as many bytes to
 `make bench NAME=peers ARGS=--help` explains how to install it.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

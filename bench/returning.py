@@ -9,8 +9,6 @@ A store is `ours`, a commit of this repository, `minio` or `garage`, which has n
 this store, only some files go through the outage, and their state is then multiplied on disk.
 """
 
-from __future__ import annotations
-
 import argparse
 import base64
 import hashlib

@@ -4,8 +4,6 @@ The last table compares it with the three strategies of Dynamo §6.2 (figure 8),
 and metadata of the same size.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from bisect import bisect_right

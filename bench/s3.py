@@ -4,8 +4,6 @@
 signature. An additional run measures create-if-absent PUTs.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from bench.harness.clusters import S3_PROPERTIES, running_cluster

@@ -9,8 +9,6 @@ With --results, each cluster's rounds replace its earlier ones in that file, and
 chart show the whole file. `--rounds 0` only draws them.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from itertools import product

@@ -9,8 +9,6 @@ Clients then warm the caches, and alternate short runs of random and hot-key rea
 drift in machine speed. "Kept" is the ratio of these throughputs, and should be at least 80 %.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -5,8 +5,6 @@ from the moment it is ready. The second run serializes each node's syncs and add
 as a hard disk does. Requires a C compiler.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

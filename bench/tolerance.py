@@ -5,8 +5,6 @@ files. CPU time is that of all nodes, less their idle use, so other load on the 
 little. It includes the erasure coding that follows an upload.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import time

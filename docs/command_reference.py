@@ -1,7 +1,5 @@
 """Writes the manual's command reference from each subcommand's `--help`: `make reference`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The source directory is the repository, and the pages are plain Markdown, so the
 in a checkout. Navigation and a copy of conf/node.yaml are added during the build.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Bounds on retry delays and on caches."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, MutableMapping
 from math import inf

@@ -13,8 +13,6 @@ Each class has its own code and status, so no table lists them. `str(error)` is 
 Any other arrives as `PeerProtocolError`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

@@ -9,8 +9,6 @@ A logging error never stops the node. Unwritable lines are dropped and counted i
 succeeds. `last_write_error()` returns the cause for `GET /v1/problems`.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import io

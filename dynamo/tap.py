@@ -7,8 +7,6 @@ If the configuration is wrong, the command prints one line on stderr and ends wi
 happens before twistd becomes a daemon or opens the log.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import socket

@@ -5,7 +5,6 @@ progress. `docs/internals/load-balancers.md` lists them with those of clients an
 `tests/test_timeouts.py` checks the order of all.
 """
 
-from __future__ import annotations
 
 # A node.
 

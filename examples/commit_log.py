@@ -12,8 +12,6 @@ Each entry is a file whose name is its number. A program appends by making the n
 the log has no gaps, and no entry is replaced. Delta Lake and Lance commit in this way.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -10,8 +10,6 @@ It also runs a node that `dynamo init` has configured, instead of `twistd`:
 random numbers and the clock, and may run anything else beside it.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import socket

@@ -11,8 +11,6 @@ The position is kept in the file BUCKET.position. It is saved after the changes 
 crash may repeat a change, but never loses one.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

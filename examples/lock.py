@@ -14,8 +14,6 @@ which is higher than all before it. The report remembers the token of its last w
 replaces it with a lower one. So a slow holder cannot undo the work of a later one.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

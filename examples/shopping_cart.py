@@ -13,8 +13,6 @@ client merges them. It sends the context of its read with the merged version, an
 exactly the versions that the read showed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -13,8 +13,6 @@ Events may be duplicated or late, so the program reads the photo's current state
 the event. It responds when the work is done. If it fails or is down, the cluster retries the event.
 """
 
-from __future__ import annotations
-
 import hmac
 import io
 import json

@@ -4,8 +4,6 @@ The default profile tries the same examples on every machine. `--hypothesis-prof
 and new ones, for `make explore`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the code's shape that linters cannot do: layers and imports."""
 
-from __future__ import annotations
-
 import ast
 import re
 import subprocess

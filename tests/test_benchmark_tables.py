@@ -1,7 +1,5 @@
 """The benchmarks' latencies and tables, and the README's ratios that follow from them."""
 
-from __future__ import annotations
-
 import math
 from contextlib import nullcontext
 

@@ -1,7 +1,5 @@
 """Tests of the exponential backoff and the bounded map."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Each route and background task is in the lists that the slower tests depend on."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests of the console's files that need no browser: their size, and what they may not contain."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

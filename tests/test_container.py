@@ -1,7 +1,5 @@
 """Tests that the files for containers fit together. tests/deploy starts them."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

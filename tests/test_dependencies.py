@@ -3,8 +3,6 @@
 Also, that the node uses no private name of the libraries that it is built on.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib
 import inspect

@@ -3,8 +3,6 @@
 A test is skipped if this machine lacks the program that it needs.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

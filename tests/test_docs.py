@@ -1,7 +1,5 @@
 """Tests that the documents name files and links that exist."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

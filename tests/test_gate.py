@@ -1,7 +1,5 @@
 """No test can be left out of CI unnoticed, or hang it."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

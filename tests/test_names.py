@@ -1,7 +1,5 @@
 """Tests that references in docstrings resolve."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import inspect

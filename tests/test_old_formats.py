@@ -1,7 +1,5 @@
 """Only the modules for old formats know of earlier releases, and one table lists them."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

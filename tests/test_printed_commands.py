@@ -1,7 +1,5 @@
 """Tests that the commands in documents and messages exist, with their options."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

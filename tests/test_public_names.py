@@ -1,7 +1,5 @@
 """Tests that the package has the Python names that docs/reference/stability.md calls public."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

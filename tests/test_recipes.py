@@ -1,7 +1,5 @@
 """The files of the recipes are valid and safe. `tests/recipes` runs them with the programs."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

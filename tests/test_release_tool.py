@@ -1,7 +1,5 @@
 """Tests of `make release`, in a small repository of their own."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

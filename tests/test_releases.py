@@ -1,7 +1,5 @@
 """Tests that upgrades are tested from every release, or that the run says why they are not."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

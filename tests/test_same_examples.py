@@ -1,7 +1,5 @@
 """`make test` tries the same examples everywhere, and `make explore` new ones."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

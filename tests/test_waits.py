@@ -1,7 +1,5 @@
 """Tests that the page of waits lists no cycle and names existing code. It may still omit a wait."""
 
-from __future__ import annotations
-
 import re
 from graphlib import TopologicalSorter
 from importlib import import_module

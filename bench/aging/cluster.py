@@ -1,7 +1,5 @@
 """A cluster of real nodes with fixed live data, which can be stopped, aged and upgraded."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ Real requests would take hours for most of them, so their remains are written in
 Tombstones get a recent idempotency key, as from an AWS SDK, so none is purged for 15 minutes.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass

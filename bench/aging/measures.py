@@ -1,7 +1,5 @@
 """Measures the costs of a cluster, whatever its history."""
 
-from __future__ import annotations
-
 import re
 import statistics
 import time

@@ -5,8 +5,6 @@
 The figures are shared through FILE. This imports nothing of the project, so it runs any release.
 """
 
-from __future__ import annotations
-
 import mmap
 import socket
 import sys

@@ -6,8 +6,6 @@ The first `SAMPLES` files went through the outage. Each further file gets the re
 the store has for a sample with the same owners, along with their indexes and counts.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """HAProxy in front of the servers of any store."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 

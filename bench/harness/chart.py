@@ -1,7 +1,5 @@
 """Draws a bar chart as SVG. It has its own background, so it is legible on light and dark pages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from html import escape
 

@@ -4,8 +4,6 @@ Closed-loop clients slow down with the servers and tend to synchronize, so fixed
 load is also supported. Object bodies are derived from key and size; every 32nd GET is verified.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import json

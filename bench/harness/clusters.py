@@ -1,7 +1,5 @@
 """A context manager for a cluster of real nodes, with buckets and an access key."""
 
-from __future__ import annotations
-
 import io
 import json
 import signal

@@ -5,8 +5,6 @@ third replica. Machine speed drifts by a quarter within minutes, so compared loa
 short runs, and each pair of runs yields a ratio.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import statistics

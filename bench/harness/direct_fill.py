@@ -10,8 +10,6 @@ names and bytes that `bench/harness/clients.py` expects of objects that its clie
 time stamps begin so many milliseconds after 1970.
 """
 
-from __future__ import annotations
-
 import hashlib
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Everyday requests through the first server of any store, and their latency at a fixed rate."""
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -3,8 +3,6 @@
 It is a network namespace behind a relay, and a file system on a loop device.
 """
 
-from __future__ import annotations
-
 import fcntl
 import multiprocessing
 import os

@@ -4,8 +4,6 @@ Latency is measured from the time at which a request was due, which avoids coord
 Requests are encoded in advance, so that the generator takes little CPU from the servers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterator, Sequence

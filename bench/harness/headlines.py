@@ -1,7 +1,5 @@
 """Derives the README's table of ratios from the tables of `peers` and `gray`."""
 
-from __future__ import annotations
-
 import argparse
 import math
 from pathlib import Path

@@ -3,8 +3,6 @@
 The memory limit includes the page cache, so only part of a large store stays cached.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Each class is created while that server is down. None reads files through S3, wh
 them.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from abc import ABC, abstractmethod

@@ -4,8 +4,6 @@ They run on free ports of the loopback interface, and keep their data in a folde
 chooses. With the variable BENCH_PROCESSES=2, each node of any benchmark is a host with 2 processes.
 """
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -6,8 +6,6 @@ It rejects every third request to `/flaky`, and only counts requests to `/`. GET
 and the ETag of each existing file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

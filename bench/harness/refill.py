@@ -1,7 +1,5 @@
 """Uploads files, and tells when an emptied node has them again."""
 
-from __future__ import annotations
-
 import json
 import os
 import time

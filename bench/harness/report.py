@@ -1,7 +1,5 @@
 """The output of a benchmark: progress on stderr, results on stdout and in a Markdown page."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterable, Sequence

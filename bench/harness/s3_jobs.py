@@ -1,7 +1,5 @@
 """Common workloads for any S3 store. Each PUT has unique content, to defeat deduplication."""
 
-from __future__ import annotations
-
 import math
 import os
 import random

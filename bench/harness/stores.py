@@ -1,7 +1,5 @@
 """Starts this store, SeaweedFS, MinIO or Garage, and talks S3 to any of them."""
 
-from __future__ import annotations
-
 import http.client
 import json
 import os

@@ -1,7 +1,5 @@
 """A cluster whose buckets can send their events to a receiver (`bench/harness/receiver.py`)."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

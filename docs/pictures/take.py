@@ -5,8 +5,6 @@ pages in a headless Chromium. The demo has no access keys, so a single node show
 need them. The texts look best with the font Inter (on Debian: fonts-inter).
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

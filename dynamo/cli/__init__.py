@@ -3,8 +3,6 @@
 Subcommands are listed in `root` and imported lazily, which keeps startup fast.
 """
 
-from __future__ import annotations
-
 import atexit
 import codecs
 import errno

@@ -1,7 +1,5 @@
 """Reads a bucket with as few permissions as possible."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dynamo.client.failure import Failure

@@ -1,7 +1,5 @@
 """Describes a bucket's effective settings, for `dynamo bucket show`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any

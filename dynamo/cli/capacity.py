@@ -1,7 +1,5 @@
 """Formats the response of `GET /v1/room` as the capacity summary of `dynamo status`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

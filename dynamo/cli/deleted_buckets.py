@@ -1,7 +1,5 @@
 """Shows the deleted buckets that can be restored, for `dynamo bucket` and `dynamo status`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

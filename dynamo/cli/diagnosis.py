@@ -3,8 +3,6 @@
 `GET /v1/problems` lists each effect of an outage under its own code, which programs rely on.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 

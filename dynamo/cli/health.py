@@ -3,8 +3,6 @@
 Members and problems are the JSON objects of `GET /v1/cluster` and `GET /v1/problems`.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Container, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Checks of the machine on which the command runs, for `dynamo doctor`."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

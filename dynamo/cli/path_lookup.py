@@ -3,8 +3,6 @@
 A key may be refused one of the two, and a file may be damaged. Neither makes a path missing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

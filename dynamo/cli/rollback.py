@@ -1,7 +1,5 @@
 """The report of `dynamo doctor` on the releases to which a cluster can be rolled back."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

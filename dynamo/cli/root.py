@@ -1,7 +1,5 @@
 """The root command: global options and the table of subcommands."""
 
-from __future__ import annotations
-
 import os
 from importlib import import_module
 from typing import IO, Any

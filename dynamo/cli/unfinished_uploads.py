@@ -1,7 +1,5 @@
 """Finds and measures unfinished uploads, for `dynamo uploads` and `du`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

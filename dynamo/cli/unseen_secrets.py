@@ -3,8 +3,6 @@
 `dynamo doctor` cannot see that environment. Placeholders let it make all its other checks.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Mapping
 from contextlib import suppress

@@ -3,8 +3,6 @@
 One node gathers them. The command itself asks only the nodes that this one cannot ask.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Finds the S3 port of the load balancer through which a command is connected."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from urllib.parse import urlsplit
 

@@ -1,7 +1,5 @@
 """Prints the warnings in a node's response to a change."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from dynamo.cli_support.session import warn

@@ -1,7 +1,5 @@
 """Subcommand aliases and suggestions for users of other S3 tools."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 
 import click

@@ -4,8 +4,6 @@ Requests have a short timeout because the shell blocks on them. Names with shell
 omitted, because file names are untrusted.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any

@@ -6,8 +6,6 @@ key such as `../x` nor an existing symbolic link may lead outside the target dir
 A download locks its temporary file. One without a lock is thus that of a killed command.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

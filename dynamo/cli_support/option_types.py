@@ -1,7 +1,5 @@
 """The types of options that take a quantity. `dynamo.text.quantities` reads them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

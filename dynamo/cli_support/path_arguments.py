@@ -1,7 +1,5 @@
 """BUCKET/KEY paths as arguments of commands: their types, parsing and existence checks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tells a user in a node's container that a printed URL may not work outside it."""
 
-from __future__ import annotations
-
 import os
 import re
 from urllib.parse import urlsplit

@@ -4,8 +4,6 @@
 node in that list. They still belong to the cluster until an operator removes them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The options that all subcommands share, and how they warn and ask for confirmation."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

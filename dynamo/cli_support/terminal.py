@@ -1,7 +1,5 @@
 """Tables and progress bars. rich takes 60 ms to import, so it is loaded only for a terminal."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """A minimal thread pool for bulk operations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from threading import Lock, Thread

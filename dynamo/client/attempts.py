@@ -1,7 +1,5 @@
 """The retry state of one request: the addresses that remain, its errors, and its budget."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from math import ceil
 

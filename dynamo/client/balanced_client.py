@@ -4,8 +4,6 @@ A write without a context replaces only what its node has. Writes through differ
 become siblings, while one node orders them.
 """
 
-from __future__ import annotations
-
 from threading import Lock
 
 from dynamo.bounds import BoundedMap

@@ -1,7 +1,5 @@
 """Assigns each file to one of a program's addresses, and tracks which of them are healthy."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from hashlib import blake2b

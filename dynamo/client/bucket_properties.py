@@ -1,7 +1,5 @@
 """Compares bucket properties as a program wrote them with those that a node reports."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Annotated, Any
 

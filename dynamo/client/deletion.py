@@ -1,7 +1,5 @@
 """Deletes many files with one request."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

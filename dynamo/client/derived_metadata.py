@@ -4,8 +4,6 @@ Synchronization tools trust such metadata: with an old time or checksum, they sk
 All other metadata is the user's, so a name that merely sounds like a time or a checksum is kept.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from base64 import b64encode

@@ -1,7 +1,5 @@
 """Streaming downloads that resume after a lost connection."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any

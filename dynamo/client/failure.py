@@ -1,7 +1,5 @@
 """The errors of the client and the command line, each with its exit status."""
 
-from __future__ import annotations
-
 import sys
 from typing import IO
 

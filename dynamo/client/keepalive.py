@@ -1,7 +1,5 @@
 """Sends idempotent requests that may take minutes."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 It is `~/.local/state/dynamo/members.json` (or under `$XDG_STATE_HOME`), readable only by its owner.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`Client`: buckets and files for Python programs, built on `NodeClient`."""
 
-from __future__ import annotations
-
 import builtins
 import os
 import secrets

@@ -8,8 +8,6 @@
 its owner can read it. The variables take precedence.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

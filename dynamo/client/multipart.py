@@ -4,8 +4,6 @@ The calling thread reads the source in order, so files and pipes are alike. Each
 memory until a thread has stored it, and `NodeClient` repeats it like any other request.
 """
 
-from __future__ import annotations
-
 import hashlib
 from base64 import b64encode
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Why a request got no response, and what the user can do about it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from http.client import BadStatusLine
 from socket import gaierror

@@ -5,8 +5,6 @@ is resent only if it certainly had no effect. Writes carry an `Idempotency-Key`,
 cannot undo another client's later write.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 import threading

@@ -1,7 +1,5 @@
 """Node addresses and the failover order."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Sequence

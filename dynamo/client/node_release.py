@@ -3,8 +3,6 @@
 Only the responses from which a command learns the members are checked, so this costs no request.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """A stored file as a binary file object."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Generator
 from contextlib import suppress

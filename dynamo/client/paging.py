@@ -1,7 +1,5 @@
 """Cursor-based pagination, shared by the client and all subcommands."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

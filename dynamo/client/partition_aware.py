@@ -5,8 +5,6 @@ advertised address is not: from the client's network it may lead nowhere, or to 
 It therefore gets requests only after it has accepted the key and reported the same cluster id.
 """
 
-from __future__ import annotations
-
 import re
 from math import inf
 from urllib.parse import quote, unquote_to_bytes, urlsplit

@@ -1,7 +1,5 @@
 """BUCKET/KEY paths, and the listing of a folder."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 from urllib.parse import quote, urlencode

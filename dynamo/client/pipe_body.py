@@ -5,8 +5,6 @@ small pieces while the source pauses. The request has a thread of its own, becau
 bound to the caller's, as a database cursor is. Only the end of the source ends the body.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future

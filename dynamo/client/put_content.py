@@ -1,7 +1,5 @@
 """Presents the `data` of `Client.put` as a file object, and enforces its `length`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping
 from functools import partial

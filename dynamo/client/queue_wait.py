@@ -4,8 +4,6 @@ Both are silent on the request's connection, but a busy node responds to health 
 its queue. Resending the request would add load, and lose its place in the queue.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from socket import socket
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Describes a file, or reads it into memory, while other clients may replace its siblings."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from dynamo.client.download import Download, FileReplaced

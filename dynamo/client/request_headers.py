@@ -1,7 +1,5 @@
 """Validates the arguments of `Client`, and converts them to request headers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -5,8 +5,6 @@ than a file's metadata may have. That limit is a private global, so raising it w
 of the user's program.
 """
 
-from __future__ import annotations
-
 from http.client import HTTPMessage, HTTPResponse
 from io import BufferedReader
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """The results and errors of `Client`, and how they are parsed from responses."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

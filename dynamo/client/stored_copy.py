@@ -1,7 +1,5 @@
 """Copies a file within the store: on the server if possible, and otherwise through this client."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Moves one file. The node deletes the source, because it knows what it has copied."""
 
-from __future__ import annotations
-
 from dynamo.client.failure import Failure
 from dynamo.client.keepalive import post_with_keepalive
 from dynamo.client.node_client import NodeAnswer, NodeClient

@@ -1,7 +1,5 @@
 """Single HTTP requests over urllib3's connection pools. All network errors raise `OSError`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar

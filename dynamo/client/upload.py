@@ -4,8 +4,6 @@ Parts change the ETag and need a strict quorum. They are therefore used only if 
 take the content, or if the user asks for them.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The sizes that a cluster accepts, and the part sizes that follow from them."""
 
-from __future__ import annotations
-
 from math import ceil
 from typing import NamedTuple
 

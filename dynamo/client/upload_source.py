@@ -1,7 +1,5 @@
 """Reads the content of an upload in blocks."""
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

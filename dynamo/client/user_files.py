@@ -1,7 +1,5 @@
 """Locates the files that the client keeps in the user's home directory."""
 
-from __future__ import annotations
-
 import os
 
 

@@ -1,7 +1,5 @@
 """Lists the versions under a prefix, and erases one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -5,8 +5,6 @@ node. Its key differs from the members' CA (`dynamo.kernel.wire.member_certifica
 clients cannot impersonate members. It uses P-256, which browsers support.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterable, Sequence

@@ -7,8 +7,6 @@ The name is derived from the cluster secret. Members never reveal it to unauthen
 joining node can derive it and verify it against a member's certificate.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 

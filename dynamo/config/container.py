@@ -10,8 +10,6 @@ be a clone, whose original still runs.
 A pod that the Helm chart has added to an existing store gets `cluster.join_only`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """CPU and memory limits for `node.processes: auto`, and CPU pinning."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator, Set

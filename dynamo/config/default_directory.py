@@ -4,8 +4,6 @@ The default data directory is `data/NAME`, and the default name is the host's. A
 either name, a node without seeds would create a new store beside its old one.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -5,8 +5,6 @@ They let all nodes share one file or container image. For example, DYNAMO_LISTEN
 defines all webhooks in JSON or YAML. An empty variable is treated as unset.
 """
 
-from __future__ import annotations
-
 import difflib
 import os
 import re

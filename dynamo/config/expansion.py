@@ -3,8 +3,6 @@
 No file is re-encrypted. The node only rewraps the cluster's sealing key with the new secret.
 """
 
-from __future__ import annotations
-
 import stat
 from collections.abc import Mapping
 from itertools import count, filterfalse

@@ -10,8 +10,6 @@ Loopback-only nodes skip all this, but a new one requires keys if its cluster do
 (`dynamo.config.inherited_access`). `dynamo.features.access.setup` does the steps after joining.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from shlex import quote

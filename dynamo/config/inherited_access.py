@@ -4,8 +4,6 @@ A new node on loopback would be open by default. `dynamo.features.shared_setting
 finds out whether its cluster requires keys.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import attrs

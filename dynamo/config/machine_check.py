@@ -5,8 +5,6 @@ to another machine, or another process may use its port. So each port is opened 
 again.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

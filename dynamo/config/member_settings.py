@@ -4,8 +4,6 @@ The primary process uses the host's name, data directory and cluster port. The o
 and use the primary as their seed.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ The checks run in this order: unknown keys, units, missing keys, addresses, type
 values that do not go together. Only the first error is reported.
 """
 
-from __future__ import annotations
-
 import difflib
 import math
 import os

@@ -4,8 +4,6 @@
 also works for services and containers.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from dynamo.runtime.paths import exists

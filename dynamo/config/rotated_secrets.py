@@ -4,8 +4,6 @@ A node cannot always update its configuration (environment variables, for exampl
 maps configured secrets to their replacements.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -4,8 +4,6 @@
 addresses and values derived from them. `conf/node.yaml` documents the settings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Literal

@@ -3,8 +3,6 @@
 A file has one secret per line; only `cluster.secret` allows several. `null` means no secret.
 """
 
-from __future__ import annotations
-
 import codecs
 import stat
 from collections.abc import Iterator, Mapping

@@ -19,8 +19,6 @@ The file `needs_secret` is outside the directory, so even after its loss the nod
 cluster has a secret.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Anyone who connects to a node sees a certificate derived from the cluster secret
 withstand offline brute force.
 """
 
-from __future__ import annotations
-
 import math
 import string
 

@@ -3,8 +3,6 @@
 A new node does not bootstrap an insecure cluster, but may join an existing one.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Reads the schema's marks, which say what members have in common (`dynamo.kernel.settings`)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from operator import attrgetter
 from pathlib import Path

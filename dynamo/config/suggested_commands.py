@@ -3,8 +3,6 @@
 They appear in the output of `dynamo invite` and in the log of a cluster's first node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from shlex import quote

@@ -6,8 +6,6 @@ value as intentional. A comment in a variable is always rejected by a new node, 
 cluster may share the value.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Iterator, Mapping

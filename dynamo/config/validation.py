@@ -4,8 +4,6 @@
 `check_setting_consistency` detects values that are individually valid but conflict with each other.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Mapping

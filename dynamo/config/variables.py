@@ -4,8 +4,6 @@ Single-quoted values are not expanded, and an empty variable is treated as unset
 is never parsed as YAML, so it may contain any character.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Iterator, Mapping
 from typing import Any

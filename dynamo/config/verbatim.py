@@ -5,8 +5,6 @@ identity may depend on that, so the first start after the upgrade lists such set
 `verbatim` in the data directory. Unlisted settings, and all those of a new node, are read normally.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path

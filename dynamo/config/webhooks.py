@@ -1,7 +1,5 @@
 """Reads and checks `events.webhooks`, whose keys are names that the operator has chosen."""
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Mapping

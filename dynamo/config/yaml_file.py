@@ -1,7 +1,5 @@
 """Reads the configuration file. Each error is a `ConfigError` with a text of one line."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """YAML parsing with line numbers and explanations of common syntax errors."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

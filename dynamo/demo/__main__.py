@@ -1,7 +1,5 @@
 """Run a small local cluster to try out the store and inject faults."""
 
-from __future__ import annotations
-
 import argparse
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The HTTP client of the demo."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Manages the demo's nodes, and injects faults through signals and file corruption."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path

@@ -11,8 +11,6 @@ POST /demo/add              start one more node
 Each POST answers with the new state. Nodes have none of these routes.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

@@ -1,7 +1,5 @@
 """Prints the cluster's repair and membership events in the demo."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Reads single key presses, with the terminal in cbreak mode. Ctrl-C and Ctrl-Z still work."""
 
-from __future__ import annotations
-
 import os
 import signal
 import termios

@@ -7,8 +7,6 @@ The launcher has no reactor or threads, because neither survives a fork. It exch
 with the demo over a socket, and stops the nodes when that closes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import select

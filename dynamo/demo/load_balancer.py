@@ -8,8 +8,6 @@ backpressure. If a node fails before responding, a fully buffered request is ret
 node, provided that it is read-only or was never delivered.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Any
 

@@ -4,8 +4,6 @@ In a repository checkout, the first three nodes use conf/n1.yaml to conf/n3.yaml
 configurations are generated, in a single directory.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The demo's output, drawn with rich: timestamped lines and, on a terminal, a status block."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress

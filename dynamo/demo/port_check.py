@@ -1,7 +1,5 @@
 """Checks before startup that the demo's ports are free, to give a clear error."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Tracks and controls the demo's node processes through `dynamo.demo.launcher`."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Starts the demo: the launcher first, then the reactor with everything else."""
 
-from __future__ import annotations
-
 import atexit
 import gc
 import signal

@@ -1,7 +1,5 @@
 """Generated sample files for the demo. Each version differs, so that overwrites are visible."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """The demo's interactive terminal session. Without a terminal, events are only printed."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Awaitable, Callable, Sequence

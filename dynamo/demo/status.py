@@ -1,7 +1,5 @@
 """The demo's live status block: node states, traffic and key bindings."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import attrs

@@ -5,8 +5,6 @@ the traffic. The user can then inject faults (`dynamo.demo.session`). A failed s
 and exits with status 1. Ctrl-C and SIGTERM stop them at any time.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Awaitable, Callable, Sequence

@@ -3,8 +3,6 @@
 After an error or wrong data, a request is retried once on another node before it counts as failed.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from itertools import count

@@ -6,8 +6,6 @@ only while the reactor lags or peers are congested, because latency between dist
 concurrency, not less.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Container
 from math import inf

@@ -5,8 +5,6 @@ peers, gossip and health checks get prompt responses. The backlog must not move 
 either, where it would cause hedges and timeouts, so `AdmissionLimit` bounds the started requests.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Collection
 

@@ -5,8 +5,6 @@ takes a fifth of that. httptools is faster still, but reports neither the offset
 ends nor the declared chunk size, and rejects whitespace that RFC 9112 allows.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

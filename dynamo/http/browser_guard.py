@@ -8,8 +8,6 @@
 - SSRF: writes from webhooks and mirrors are accepted only on the S3 port.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Container, Iterable, Mapping
 from functools import lru_cache

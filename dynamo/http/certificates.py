@@ -1,7 +1,5 @@
 """TLS server certificates: loaded from files and reloaded on change, or issued by the node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path

@@ -13,8 +13,6 @@ module receives requests; `dynamo.http.response_channel` sends responses.
 - All buffered bytes are charged to the port's memory budget (`dynamo.runtime.memory_budget`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

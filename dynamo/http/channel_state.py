@@ -9,8 +9,6 @@ A request skips the states that it does not need. Most go from IDLE to HANDLING 
 response or an error leads to DRAIN, and any state can lead to CLOSED.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from enum import Enum
 

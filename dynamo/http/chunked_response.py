@@ -4,8 +4,6 @@ Only `end` sends the final chunk, so clients can detect truncation. With HTTP/1.
 closed after a complete body and reset after a truncated one.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.http.request import Request

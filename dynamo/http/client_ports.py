@@ -1,7 +1,5 @@
 """Opens, drains and closes all client-facing ports together."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

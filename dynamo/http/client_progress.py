@@ -4,8 +4,6 @@ TCP, rate limiters and busy machines move data in bursts, so a pause is not yet 
 that has continued after earlier pauses is granted longer ones.
 """
 
-from __future__ import annotations
-
 import attrs
 
 SENDER_PAUSE_S = 2.0

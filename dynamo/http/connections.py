@@ -7,8 +7,6 @@
   503 for everything else.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 from heapq import nsmallest

@@ -1,7 +1,5 @@
 """The hook that opens routes to web pages of other origins. Without one, none is open."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Protocol
 

@@ -3,8 +3,6 @@
 An error raised by one handler passes to the next. Formats are in `dynamo.http.errors`.
 """
 
-from __future__ import annotations
-
 from typing import NoReturn
 
 from twisted.python.failure import Failure

@@ -8,8 +8,6 @@ The error's class defines the code and status (`dynamo.errors`). An exception wi
 bug: it is logged with its traceback and returned as 500 `internal`.
 """
 
-from __future__ import annotations
-
 from http import HTTPStatus
 from typing import Any, Literal
 

@@ -3,8 +3,6 @@
 Pipelined requests and input that is slow to decode are queued; ordinary requests bypass the queue.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

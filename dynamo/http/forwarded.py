@@ -9,8 +9,6 @@ A proxy that buffers a body reports for how long in the zone of the address that
 a proxy that does not know it passes it on.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from functools import lru_cache

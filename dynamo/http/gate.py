@@ -16,8 +16,6 @@ Each route declares its requirement with `@describe(needs=...)`:
 Any other value is an action on the bucket or file in the path (`dynamo.rest.permissions`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Mapping
 from typing import Protocol
 

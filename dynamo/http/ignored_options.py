@@ -1,7 +1,5 @@
 """Counts and logs the parts of requests that are accepted, but have no effect."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Literal, get_args
 

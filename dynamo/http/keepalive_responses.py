@@ -8,8 +8,6 @@ nginx speaks HTTP/1.0 by default, which has no chunked encoding. If the end of t
 the body, a crashed node would seem to have responded. So the body is padded to a fixed length.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import attrs

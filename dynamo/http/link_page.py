@@ -1,7 +1,5 @@
 """The page that a person sees in place of an error document, after opening a link to a file."""
 
-from __future__ import annotations
-
 import re
 from html import escape
 

@@ -1,7 +1,5 @@
 """Helpers for listening on a port and for graceful shutdown."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Serves TLS and plaintext on the same port, distinguished by the first byte."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

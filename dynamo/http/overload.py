@@ -9,8 +9,6 @@ The queue shrinks gradually, and refused requests wait as long as served ones. A
 at once would have the fewest connections, so a load balancer would send it the whole excess.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from math import exp2, inf
 

@@ -1,7 +1,5 @@
 """The limits, observers and cached response lines that all connections of one port share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from http import HTTPStatus
 from typing import Any

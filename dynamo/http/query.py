@@ -4,8 +4,6 @@ Signatures, bucket policies and handlers must share it: differences in parsing c
 bypass authorization.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from urllib.parse import unquote_to_bytes

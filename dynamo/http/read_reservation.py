@@ -3,8 +3,6 @@
 A spooled read needs memory only once all its bytes have arrived, so slow clients delay nobody.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

@@ -11,8 +11,6 @@ Exceptions go to `dynamo.http.error_handlers`. If the response has already begun
 aborted so that the client detects truncation. A client disconnect cancels the handler.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cached_property
 from typing import Any, Literal

@@ -3,8 +3,6 @@
 The buffers of slow uploads spill to disk if memory is short (`dynamo.http.read_reservation`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import closing

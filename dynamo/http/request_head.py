@@ -5,8 +5,6 @@ colon, duplicate Content-Length, and Content-Length with Transfer-Encoding (RFC 
 §6.3).
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 

@@ -1,7 +1,5 @@
 """The sending half of an HTTP connection, with backpressure and disconnect detection."""
 
-from __future__ import annotations
-
 import fcntl
 import select
 import socket

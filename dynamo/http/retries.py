@@ -1,7 +1,5 @@
 """Tells clients whether a failed request may have taken effect."""
 
-from __future__ import annotations
-
 from dynamo.errors import CallersFault, DynamoError
 from dynamo.http.forwarded import PROXY_HEADERS
 from dynamo.http.request import Request

@@ -9,8 +9,6 @@ The handler's name becomes the operation id, and its docstring the public descri
 `body` must match what it passes to `read_query` and `read_json`. The handler is not wrapped.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated, Any, Literal
 

@@ -5,8 +5,6 @@ percent-encoded, without merging slashes or redirecting. Handlers decode route v
 once (`dynamo.kernel.model.names.decode_path`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import lru_cache, partial
 from typing import Any

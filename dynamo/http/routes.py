@@ -1,7 +1,5 @@
 """The Klein subclass on which each API declares its routes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -36,7 +34,7 @@ class ApiRoutes(Klein):
         bound_app.error_handlers = self.error_handlers
         return bound_app
 
-    def handle_errors(self, handler_or_type: Any, *more_types: type[Exception]) -> Any:  # type: ignore[override]
+    def handle_errors(self, handler_or_type: Any, *more_types: type[Exception]) -> Any:
         """Register an error handler for all exceptions or for some kinds, as Klein does."""
         register = super().handle_errors(handler_or_type, *more_types)
         if not isinstance(handler_or_type, type):
@@ -64,7 +62,7 @@ class ApiRoutes(Klein):
 
     if TYPE_CHECKING:
 
-        def route[Handler: Callable[..., Any]](
+        def route[Handler: Callable[..., Any]](  # type: ignore[override]
             self, url: str, **options: Any
-        ) -> Callable[[Handler], Handler]:  # type: ignore[override]
+        ) -> Callable[[Handler], Handler]:
             """Widen Klein's type annotation so that handlers may return an `HttpResponse`."""

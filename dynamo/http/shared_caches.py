@@ -4,8 +4,6 @@ Clients read `Cache-Control` back as an attribute of the file, and store it with
 cannot be changed for this purpose.
 """
 
-from __future__ import annotations
-
 Headers = tuple[tuple[bytes, bytes], ...]
 
 _DO_NOT_STORE = (

@@ -1,7 +1,5 @@
 """Renders an expensive page, such as `/metrics`, in time slices that do not block the reactor."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Lets clients that poll share the result of asking the other members."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable
 from math import inf

@@ -1,7 +1,5 @@
 """An HTTP server that serves several Klein apps (`ApiRoutes`) on one port."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

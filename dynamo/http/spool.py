@@ -4,8 +4,6 @@ The file is unlinked, so it disappears with the process. It is encrypted with in
 because an upload may require encryption at rest.
 """
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Callable, Sequence

@@ -10,8 +10,6 @@ two reactor iterations. This transport batches records and writes immediately:
 OpenSSL performs the handshake and all verification, as configured in the given `SSL.Connection`.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress

@@ -4,8 +4,6 @@ This module builds data and bucket events. Membership events come from
 `dynamo.kernel.membership.member_notices`, ring changes and health problems from `dynamo.ops`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Literal
 

@@ -7,8 +7,6 @@ In majority decisions each host has one vote, cast by its primary member. Changi
 processes therefore does not affect any majority.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 PROCESSES_MAX = 64

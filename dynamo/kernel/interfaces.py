@@ -5,8 +5,6 @@ ClusterView          `dynamo.kernel.membership.membership`, which is the `LocalM
 SupportedVersions       `dynamo.kernel.membership.protocol_versions`
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Literal, Protocol
 
@@ -20,7 +18,7 @@ from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
-from dynamo.kernel.wire.message import PeerRequest, Reply
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.kernel.wire.node_info import DiskSpace, NodeInfo
 from dynamo.kernel.wire.traffic import TrafficReport
 from dynamo.runtime.memory_budget import MemoryBudget
@@ -111,7 +109,7 @@ class Replica(Protocol):
     def latency(self) -> PeerLatency:
         """The node's response times. They are 0 for this node."""
 
-    def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
+    def call[Reply: PeerReply](self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         """Send one operation to the node and return its reply.
 
         Errors of the operation are raised, never returned as an `ErrorReply`. If the node itself

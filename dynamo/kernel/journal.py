@@ -4,8 +4,6 @@ Events that only this node can observe, such as the repair of a corrupt replica,
 its `NodeInfo`, so that clients of any node see them (`dynamo.ops.events.cluster_notices`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

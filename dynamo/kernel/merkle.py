@@ -11,8 +11,6 @@ deduplication entries of replaced writes. It omits content, which the dot identi
 protect only against accidents: crafted collisions could hide a difference, but not cause one.
 """
 
-from __future__ import annotations
-
 import sys
 from array import array
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ dictionaries, because prometheus-client takes a lock for each increment. Gauges 
 time (`Metrics.add_gauges`).
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial

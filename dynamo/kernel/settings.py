@@ -4,8 +4,6 @@
 the keys for operators.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from pathlib import Path

@@ -7,8 +7,6 @@ the simulator can replace them.
 `ops.py` what operators see, and `client_ports.py` the servers for clients.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Builds a node's client-facing ports: the REST API, S3 and the admin port."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any

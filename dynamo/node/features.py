@@ -5,8 +5,6 @@
 messages are listed in `messages.py`, and S3 operations in `s3_port.py`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The table of all features' peer messages."""
 
-from __future__ import annotations
-
 from dynamo.features.access import messages as access
 from dynamo.features.aside import messages as aside
 from dynamo.features.audit import messages as audit

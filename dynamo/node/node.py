@@ -3,8 +3,6 @@
 Shutdown stops accepting clients, drains the requests in flight, and then stops the kernel.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.application.service import Service

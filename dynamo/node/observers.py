@@ -1,7 +1,5 @@
 """Passes each completed client request to the audit log and the tracer."""
 
-from __future__ import annotations
-
 from dynamo.config import Config
 from dynamo.features.audit.recorder import AuditLog
 from dynamo.features.trace.tracer import Tracer

@@ -1,7 +1,5 @@
 """Builds a node's monitoring: problems, events, metrics and their routes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

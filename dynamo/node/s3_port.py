@@ -1,7 +1,5 @@
 """Assembles the S3 API. Imported only if `listen.s3` is set, because it is slow to load."""
 
-from __future__ import annotations
-
 from dynamo.features.identity.sts import SecurityTokenService
 from dynamo.features.lifecycle import s3_operations as lifecycle
 from dynamo.features.mirrors import s3_operations as mirrors

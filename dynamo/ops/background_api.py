@@ -1,7 +1,5 @@
 """The API for listing and controlling background tasks across all processes of a host."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 

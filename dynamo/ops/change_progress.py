@@ -1,7 +1,5 @@
 """Aggregates the members' transfer reports into the progress of a ring change."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from dynamo.kernel.assembly.kernel import Kernel

@@ -3,8 +3,6 @@
 `dynamo.features.erasure_coding` overrides these defaults, which assume replication only.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The gauges of the kernel, which are read when Prometheus asks for `GET /metrics`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

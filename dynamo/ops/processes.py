@@ -1,7 +1,5 @@
 """The interface through which operator routes query and control all processes of a host."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 
 QueryHandler = Callable[[str], Awaitable[bytes]]

@@ -1,7 +1,5 @@
 """The log lines that a node writes when it has started."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

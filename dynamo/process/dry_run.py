@@ -1,7 +1,5 @@
 """Runs the steps of a node's start that can refuse it, without changing anything."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Runs one member of a multi-process host under its supervisor."""
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

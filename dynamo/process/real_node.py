@@ -1,7 +1,5 @@
 """Builds a production node, with the real clocks, randomness and disk that tests replace."""
 
-from __future__ import annotations
-
 import gc
 import os
 import random

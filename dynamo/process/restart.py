@@ -7,8 +7,6 @@ After an LMDB error, the node shuts down gracefully first. After a fatal signal,
 an unreadable mapped sector, the handler execs immediately; the cluster sees a crash and restart.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

@@ -5,8 +5,6 @@ would block the boot; `systemctl status` shows what it is waiting for. The proto
 socket, and the Python packages for it are unmaintained or need a C compiler.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Log rotators and operators send these signals, which by default would kill the process.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """How `/v1` shows what clients without a key may do in a bucket."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

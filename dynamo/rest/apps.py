@@ -1,7 +1,5 @@
 """Collects the REST routes for buckets and files."""
 
-from __future__ import annotations
-
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.rest.forms.buckets import BucketFormRoutes

@@ -4,8 +4,6 @@ These routes take no options from the body. A client that sends `{"prefix": …}
 to change less than the route does, and is rejected. Other fields are ignored.
 """
 
-from __future__ import annotations
-
 import json
 import re
 

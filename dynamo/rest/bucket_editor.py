@@ -4,8 +4,6 @@ Each change is validated against the state that it replaces. Its values and warn
 request, for the audit log and the response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 

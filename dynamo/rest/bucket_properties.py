@@ -1,7 +1,5 @@
 """A change of a bucket's properties, and its validation. This module does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Annotated, Literal
 

@@ -7,8 +7,6 @@ strong. Dates have one-second resolution, and invalid ones are ignored (§13.1.3
 one malformed ETag, and raises on very large years.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime

@@ -3,8 +3,6 @@
 A write that includes the token replaces exactly the siblings that were read (Dynamo paper, §4.4).
 """
 
-from __future__ import annotations
-
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import ReadResult

@@ -1,7 +1,5 @@
 """Deletes one file or a list of files, for `/v1` and for S3."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Sequence
 from typing import Protocol
 

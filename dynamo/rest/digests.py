@@ -4,8 +4,6 @@ A mismatch fails the final read, so nothing is stored. `with_digest_checks` pars
 the S3 API builds its own `DigestClaim`s.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

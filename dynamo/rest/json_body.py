@@ -3,8 +3,6 @@
 Any key can send a body, and it is decoded on the reactor, so all work on it is bounded.
 """
 
-from __future__ import annotations
-
 import difflib
 from codecs import BOM_UTF8
 from collections.abc import Callable, Collection

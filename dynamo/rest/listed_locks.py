@@ -1,7 +1,5 @@
 """The object locks that listings show, as far as the client may read them."""
 
-from __future__ import annotations
-
 import attrs
 import msgspec
 from msgspec import UNSET, UnsetType

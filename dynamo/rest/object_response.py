@@ -5,8 +5,6 @@ so early errors get a proper status. A later error aborts the connection, so tha
 the truncation.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import lru_cache

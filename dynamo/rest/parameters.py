@@ -4,8 +4,6 @@ Unknown, repeated or invalid parameters raise `bad_parameter`, so that a misspel
 silently weaken a quorum.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 import re

@@ -10,8 +10,6 @@ route may also require:
 The admin may configure all buckets, but may not read or write files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import cast
 

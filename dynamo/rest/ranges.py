@@ -7,8 +7,6 @@ the whole file, as §14.2 allows.
 do the opposite.
 """
 
-from __future__ import annotations
-
 import re
 
 from dynamo.errors import CallersFault

@@ -1,7 +1,5 @@
 """The siblings of a file in a response: as a JSON list, or with their contents as multipart."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """Sends the warnings of a change in a header, for responses that have no field for them."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 from dynamo.http.request import Request

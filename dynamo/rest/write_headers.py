@@ -11,8 +11,6 @@
 All other headers concern the connection, the client or a response, and are ignored.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from functools import lru_cache

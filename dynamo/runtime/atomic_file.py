@@ -4,8 +4,6 @@ The steps are: write a temporary file, sync it, rename it, and sync the director
 implies the other (Pillai et al., "All file systems are not created equal", 2014).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -4,8 +4,6 @@ Elapsed time cannot: on an overloaded node, every call is late. Linux shows wher
 sleeps, and how often it wakes up. Where it does not, a thread counts as waiting for I/O.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Hashable, Mapping

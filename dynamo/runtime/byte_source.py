@@ -1,7 +1,5 @@
 """The interface for streaming a request body from the HTTP server to the store."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 LARGE_READ = 1024 * 1024

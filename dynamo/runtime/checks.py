@@ -1,7 +1,5 @@
 """Isolates the checks of a node's monitoring, so that an error in one does not hide the others."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 
 import attrs

@@ -1,7 +1,5 @@
 """Reads a process's CPU time, run queue delay and cgroup throttling."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from contextlib import suppress

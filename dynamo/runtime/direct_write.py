@@ -4,8 +4,6 @@ Twisted's `write` first waits for writability, which costs two system calls and 
 although a small message nearly always fits into the socket buffer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 

@@ -3,8 +3,6 @@
 The methods block, may be called from any thread, and raise `OSError`.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import suppress

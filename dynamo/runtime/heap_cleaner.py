@@ -4,8 +4,6 @@ Python collects reference cycles, such as closed connections, after a number of 
 takes a quiet node hours. malloc keeps the free memory of the busiest moment for ever.
 """
 
-from __future__ import annotations
-
 import gc
 
 from twisted.internet.interfaces import IReactorTime

@@ -1,7 +1,5 @@
 """Tells the addresses of this machine from those of others."""
 
-from __future__ import annotations
-
 import socket
 
 

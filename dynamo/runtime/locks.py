@@ -4,8 +4,6 @@ Twisted resumes the next waiter inside `release`. If waiters finish without wait
 a cache hit or an error, these calls nest. About 80 overflow the stack, and the lock stays held.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

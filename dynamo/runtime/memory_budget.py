@@ -13,8 +13,6 @@ While streams wait, the budget reclaims chunks buffered for slow clients (`regis
 progress. After a timeout, a new stream fails with the retryable `Overloaded`.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 

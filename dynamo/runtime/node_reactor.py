@@ -1,7 +1,5 @@
 """Combinations of Twisted's reactor interfaces, for static checks."""
 
-from __future__ import annotations
-
 from twisted.internet.interfaces import (
     IReactorCore,
     IReactorFDSet,

@@ -1,7 +1,5 @@
 """Runs Deferreds or coroutines concurrently, and waits for all of them even if one fails."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Iterable
 from itertools import islice
 from typing import Any

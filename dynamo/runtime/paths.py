@@ -7,8 +7,6 @@ These functions raise `OSError` instead. A caller that must continue gives the s
 `if_unknown`.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable

@@ -9,8 +9,6 @@ The reactor may service sockets before overdue timers, so callers use `check_tim
 which does not depend on the timer having fired.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

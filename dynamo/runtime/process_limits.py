@@ -1,7 +1,5 @@
 """File descriptor limits and memory allocator tuning."""
 
-from __future__ import annotations
-
 import ctypes
 import re
 import resource

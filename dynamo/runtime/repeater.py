@@ -1,7 +1,5 @@
 """A periodic timer for coroutines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any
 

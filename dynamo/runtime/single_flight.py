@@ -1,7 +1,5 @@
 """Lets concurrent callers share one computation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.defer import Deferred, maybeDeferred

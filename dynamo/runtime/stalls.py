@@ -5,8 +5,6 @@ name in `dynamo_long_turns_total`; those longer than `LOGGED_S` are logged, at m
 The monitor is process-wide, and is not started in the simulator.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import wraps

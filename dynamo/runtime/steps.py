@@ -1,7 +1,5 @@
 """Splits long work on the reactor thread into steps, between which other requests are served."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from twisted.internet.defer import Deferred

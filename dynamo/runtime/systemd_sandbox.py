@@ -5,8 +5,6 @@ A disk that is mounted later is writable until the next restart, so only the uni
 what will become of it. See systemd.exec(5).
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The files of this machine's systemd service: its unit and its environment variables."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -5,8 +5,6 @@ coroutines inherit. Each interval is charged to one category: CPU, client, memor
 concurrent waits, it is charged to the one that ends next, so the parts add up to the total.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Protocol

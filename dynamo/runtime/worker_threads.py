@@ -8,8 +8,6 @@
 Unlike with `twisted._threads.Team`, results that complete together share one reactor wake-up.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable

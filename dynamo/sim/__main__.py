@@ -1,7 +1,5 @@
 """Run simulations, trace a single seed, or minimize a failing one."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -3,8 +3,6 @@
 Tracebacks, unhandled errors and critical messages are violations, except for a refusal to start.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Iterator

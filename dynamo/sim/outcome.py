@@ -1,7 +1,5 @@
 """The outcome of a simulated run."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import attrs

@@ -1,7 +1,5 @@
 """The simulator's summary report and progress bar. The bar requires tqdm (the `sim` extra)."""
 
-from __future__ import annotations
-
 import sys
 from collections import Counter
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 Afterwards, all faults are healed and `dynamo.sim.oracle` runs its final checks.
 """
 
-from __future__ import annotations
-
 import gc
 import time
 from collections.abc import Callable, Sequence

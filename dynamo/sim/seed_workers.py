@@ -1,7 +1,5 @@
 """Runs seeds in worker processes, one at a time, so a crash or hang is attributed to its seed."""
 
-from __future__ import annotations
-
 import gc
 import multiprocessing
 import signal

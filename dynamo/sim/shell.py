@@ -12,8 +12,6 @@ Nodes run the production code on simulated machines. Virtual time advances only 
 the same calls with the same seed give the same results. See `help(Cluster)`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from math import inf
 from typing import Any

@@ -5,8 +5,6 @@ within a budget of runs. The result may not be minimal: each removal also change
 random behavior, which can hide the failure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Defines an S3 bucket: the kind that CreateBucket, `bucket make --s3` and `apply` create."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 Unlike `functools.lru_cache`, it bounds the total input length rather than the number of entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from dynamo.bounds import BoundedMap

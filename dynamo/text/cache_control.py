@@ -1,7 +1,5 @@
 """The `Cache-Control` that a node adds to private responses, which is never a file's own."""
 
-from __future__ import annotations
-
 DEFAULT_CACHE_CONTROL = "private, dynamo-default"
 """Caches ignore the second directive. It lets nodes and clients tell this from a stored value."""
 

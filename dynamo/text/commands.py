@@ -1,7 +1,5 @@
 """Formats commands that a message offers for pasting into a shell."""
 
-from __future__ import annotations
-
 from shlex import quote
 
 

@@ -1,7 +1,5 @@
 """Diagnoses and corrects common mistakes in access keys and tokens."""
 
-from __future__ import annotations
-
 import re
 
 from dynamo.text.decoding import has_unexpanded_variable, unquote

@@ -3,8 +3,6 @@
 Notepad may put a byte order mark in front of UTF-8, and `>` in Windows PowerShell writes UTF-16.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Formats JSON for people to read and paste, and for requests with a size limit."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -3,8 +3,6 @@
 Generated ids are alphanumeric, but users may choose ids such as `backup.user`, and any secret.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Media types by file name. They do not depend on the machine's `mime.types`."""
 
-from __future__ import annotations
-
 from functools import cache
 from mimetypes import MimeTypes
 

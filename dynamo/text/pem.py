@@ -3,8 +3,6 @@
 Only the framing is inspected, so that the CLI need not import a TLS library.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

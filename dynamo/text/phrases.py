@@ -4,8 +4,6 @@ The `format_â€¦` functions are for a node's messages. The more compact `render_â
 output, which may include untrusted names.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 

@@ -4,8 +4,6 @@ Problems are the JSON objects of `GET /v1/problems`. Commands apply the same rul
 they ask themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from typing import Any
 

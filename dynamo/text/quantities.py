@@ -4,8 +4,6 @@ Case and whitespace are ignored unless they change the meaning. Ambiguous input 
 that the point in a number with a unit is a decimal point (see `describe_ambiguous_point`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from fractions import Fraction

@@ -1,7 +1,5 @@
 """Keeps secrets out of errors and logs, also those that a user has put in the wrong place."""
 
-from __future__ import annotations
-
 import re
 
 from dynamo.text.credentials import GENERATED_ID

@@ -1,7 +1,5 @@
 """The order of release numbers, and the oldest release that this one works with."""
 
-from __future__ import annotations
-
 import re
 
 OLDEST_RELEASE = "0.13.0"

@@ -1,7 +1,5 @@
 """Describes a change of settings, for responses, plans and the audit log."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """Text for systemd units, and advice about them."""
 
-from __future__ import annotations
-
 
 def suggest_unit_change(unit: str, folder: str) -> str:
     """Return a clause that tells the operator how to let a service write to a folder."""

@@ -1,7 +1,5 @@
 """Parses and formats points in time."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta

@@ -1,7 +1,5 @@
 """The URLs of servers that a node calls, such as webhooks, and the origins of web sites."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 from urllib.parse import quote, urlsplit

@@ -5,8 +5,6 @@ A field's annotation gives its unit:
     max_bytes: Annotated[int, SIZE]      # 500000000, "500000000" or "500 MB"
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import cache, cached_property
 from typing import Any

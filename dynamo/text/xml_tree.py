@@ -1,7 +1,5 @@
 """Parses untrusted XML."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from xml.etree import ElementTree
 from xml.parsers import expat

@@ -12,8 +12,6 @@ steps. It has no user accounts, so anyone who can open the page can upload and d
 With an SDK, `presign` is one call, such as boto3's `generate_presigned_url`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import json

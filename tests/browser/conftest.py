@@ -1,7 +1,5 @@
 """Fixtures for tests in a real browser. Without Chromium they are skipped."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import Any

@@ -1,7 +1,5 @@
 """The reference of the API in a real browser."""
 
-from __future__ import annotations
-
 from tests.browser.conftest import Open
 from tests.support.served_cluster import ServedCluster
 

@@ -1,7 +1,5 @@
 """The card with the room of the cluster, on the first page."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Any
 

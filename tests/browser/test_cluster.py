@@ -1,7 +1,5 @@
 """The Cluster page while the cluster changes, and what people do there."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The console while its node is busy, silent or gone, and with many members and events."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.browser.conftest import Open

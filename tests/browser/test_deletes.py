@@ -1,7 +1,5 @@
 """The console deletes selections and folders in batches, with a result for each file."""
 
-from __future__ import annotations
-
 import json
 
 from tests.browser.conftest import Open

@@ -1,7 +1,5 @@
 """The card with webhooks and mirrors, on the first page."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from tests.browser.conftest import Open

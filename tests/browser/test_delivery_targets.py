@@ -1,7 +1,5 @@
 """Adding and ending webhooks and mirrors in the settings of a bucket, with the keyboard alone."""
 
-from __future__ import annotations
-
 from tests.browser.conftest import Open
 from tests.browser.test_pages import HOSTILE, no_markup
 from tests.support.browser import Page

@@ -1,7 +1,5 @@
 """Erasure codes as an operator meets them, in the command and the console."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Large uploads, copies, renames, version deletes and sizes, on a real node and a narrow screen."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

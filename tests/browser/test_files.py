@@ -1,7 +1,5 @@
 """Sorting, zip files, tags and previews on the Files page, by keyboard and on a narrow screen."""
 
-from __future__ import annotations
-
 import json
 import zipfile
 from pathlib import Path

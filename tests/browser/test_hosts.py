@@ -1,7 +1,5 @@
 """The console shows a host with several processes as one node."""
 
-from __future__ import annotations
-
 from datetime import timedelta
 from unittest.mock import patch
 

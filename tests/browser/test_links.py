@@ -1,7 +1,5 @@
 """Links to a real node in a browser: players, stored scripts, and pages of other origins."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The settings of a bucket, for a key that may read and change only some of them."""
 
-from __future__ import annotations
-
 import pytest_twisted
 
 from tests.browser.test_protection import (

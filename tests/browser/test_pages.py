@@ -1,7 +1,5 @@
 """Each page of the console in a real browser: what it shows, on any screen and to anybody."""
 
-from __future__ import annotations
-
 import json
 import re
 

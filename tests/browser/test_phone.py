@@ -1,7 +1,5 @@
 """On a phone, no page breaks a name within a word, unless the word is longer than its line."""
 
-from __future__ import annotations
-
 import json
 
 import pytest_twisted

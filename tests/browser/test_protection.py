@@ -1,7 +1,5 @@
 """Locks, policies, effective permissions and the audit log, on a real node and a narrow screen."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Fixtures for the tests of the command: a server, and an environment without traces of a user."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Iterator

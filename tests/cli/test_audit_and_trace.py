@@ -1,7 +1,5 @@
 """Tests of the subcommands `dynamo audit` and `dynamo trace`."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

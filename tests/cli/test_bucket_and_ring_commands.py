@@ -1,7 +1,5 @@
 """Tests of the subcommands that change something: bucket, rm and ring."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of `bucket make --s3`, `bucket show`, and the advice that converts a bucket."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

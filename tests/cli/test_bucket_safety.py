@@ -1,7 +1,5 @@
 """The bucket subcommands that discard or restore data."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of `dynamo connect`. The tests in tests/clients run real clients with its settings."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack

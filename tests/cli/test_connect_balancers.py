@@ -1,7 +1,5 @@
 """Tests of `dynamo connect nginx|haproxy`. Those in tests/live run the programs."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from pathlib import Path

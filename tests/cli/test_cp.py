@@ -1,7 +1,5 @@
 """Tests of `dynamo cp` in all directions, and of what it does when something breaks."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

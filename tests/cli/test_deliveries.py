@@ -1,7 +1,5 @@
 """`dynamo status` shows what is sent to webhooks and mirrors."""
 
-from __future__ import annotations
-
 import msgspec
 
 from tests.support.fake_cluster import made_up_deliveries

@@ -1,7 +1,5 @@
 """Tests of what the subcommands say and refuse about erasure codes."""
 
-from __future__ import annotations
-
 import json
 
 from tests.cli.test_bucket_and_ring_commands import PLAN

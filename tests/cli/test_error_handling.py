@@ -1,7 +1,5 @@
 """The command in odd surroundings and with mistyped arguments: sentences, and no traceback."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Patterns at the edges of the grammar, and the record of what they have matched."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of which node the command asks, how often, and what it remembers."""
 
-from __future__ import annotations
-
 import json
 import stat
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """`cat`, `rm --dry-run`, paths with s3://, and the question before siblings are discarded."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """The parts of `cp`, `mv` and `rm` that need no node: patterns, ETags, lookups and concurrency."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 from random import Random

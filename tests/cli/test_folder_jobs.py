@@ -1,7 +1,5 @@
 """The options of `cp`, `mv` and `rm` for whole folders, against a node in memory."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

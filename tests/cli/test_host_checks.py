@@ -1,7 +1,5 @@
 """The local checks of `dynamo doctor --conf`, and the health check of the image."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

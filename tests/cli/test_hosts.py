@@ -1,7 +1,5 @@
 """The command shows a host with several processes as one node."""
 
-from __future__ import annotations
-
 from dynamo import __version__
 from tests.support.scripted_node import ScriptedNode, member, run_command
 

@@ -1,7 +1,5 @@
 """Tests of commands that run with a node's variables, in its container or in a job of the chart."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

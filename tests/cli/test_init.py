@@ -1,7 +1,5 @@
 """Tests of the subcommands for new nodes: init, start and invite."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

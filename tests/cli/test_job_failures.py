@@ -1,7 +1,5 @@
 """`cp`, `mv` and `rm` do all that they can, name mistakes, and can be repeated."""
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import closing

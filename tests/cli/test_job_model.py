@@ -1,7 +1,5 @@
 """`cp`, `mv` and `rm` on random trees, arguments and patterns, compared with a model."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Tests of `dynamo key import` and `dynamo key policy`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

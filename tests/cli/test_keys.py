@@ -1,7 +1,5 @@
 """Tests of the subcommands for access: key, link and login."""
 
-from __future__ import annotations
-
 import json
 import re
 import stat

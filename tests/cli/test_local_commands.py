@@ -1,7 +1,5 @@
 """Tests of the local subcommands: unit, completion, demo, and parts of doctor."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

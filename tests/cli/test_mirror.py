@@ -1,7 +1,5 @@
 """The commands for mirrors count before they destroy."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

@@ -1,7 +1,5 @@
 """`dynamo mv`, `du`, `rm --version` and copies on the server, against a node in memory."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Commands refuse a node whose release they do not support."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.client.known_members import CachedCluster, MemberCache, member_cache_file

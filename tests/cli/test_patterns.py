@@ -1,7 +1,5 @@
 """The grammar of `--exclude`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 

@@ -1,7 +1,5 @@
 """Which files the arguments and patterns of `rm` select, in a store that is only a set of names."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 

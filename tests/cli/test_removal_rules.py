@@ -1,7 +1,5 @@
 """The rules by which `dynamo rm --old-versions` selects versions from a listing."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.cli.removal.rules import can_be_replaced, is_locked, select_old_versions

@@ -1,7 +1,5 @@
 """The times that `dynamo restore --as-of` takes."""
 
-from __future__ import annotations
-
 import time
 from datetime import datetime
 

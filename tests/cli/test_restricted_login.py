@@ -1,7 +1,5 @@
 """Commands with a key that may not list buckets, and through a load balancer."""
 
-from __future__ import annotations
-
 from urllib.parse import urlsplit
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the jobs that upgrade a cluster in Kubernetes, with a stand-in for its API."""
 
-from __future__ import annotations
-
 import io
 import json
 import random

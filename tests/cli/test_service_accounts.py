@@ -1,7 +1,5 @@
 """Lists show whose a service account is, and changes of a MinIO user name or include them."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from types import SimpleNamespace

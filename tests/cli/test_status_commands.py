@@ -1,7 +1,5 @@
 """Tests of the subcommands that show how a cluster is: status, doctor, where, watch and wait."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

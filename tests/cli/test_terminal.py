@@ -1,7 +1,5 @@
 """Tests of what only a terminal shows: tables that fit, colours, questions and progress bars."""
 
-from __future__ import annotations
-
 import fcntl
 import io
 import os

@@ -1,7 +1,5 @@
 """The user of the systemd unit, and the paths that it may use."""
 
-from __future__ import annotations
-
 import pwd
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests of the subcommands webhook, secret and token."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

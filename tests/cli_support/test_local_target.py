@@ -1,7 +1,5 @@
 """Tests that copies out of the store stay in their folder, and are never there by half."""
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import ExitStack, closing

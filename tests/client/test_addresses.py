@@ -1,7 +1,5 @@
 """Which address gets a file, and what a faulty address costs, on a virtual clock."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from io import BytesIO

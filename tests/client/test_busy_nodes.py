@@ -1,7 +1,5 @@
 """The client and the commands wait for a busy node, but not for a frozen one."""
 
-from __future__ import annotations
-
 import socket
 from math import inf
 

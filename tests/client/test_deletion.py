@@ -1,7 +1,5 @@
 """The bulk delete of the client, and its single deletes."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.client.deletion import delete_files

@@ -1,7 +1,5 @@
 """Uploads in parts by `dynamo cp` and `Client.put`, to a node in memory with a small limit."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

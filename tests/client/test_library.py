@@ -1,7 +1,5 @@
 """The Python client against a node in memory, behind a port that can inject failures."""
 
-from __future__ import annotations
-
 import io
 import re
 import socket

@@ -1,7 +1,5 @@
 """Ranges, metadata, listings, versions and copies of the Python client, on a node in memory."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 

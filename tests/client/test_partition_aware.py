@@ -1,7 +1,5 @@
 """Where the partition-aware client sends its requests, with real nodes on a simulated network."""
 
-from __future__ import annotations
-
 import json
 from io import BytesIO
 

@@ -1,7 +1,5 @@
 """Uploads from a source that pauses, fails, or can be read only once."""
 
-from __future__ import annotations
-
 from itertools import islice
 from queue import Queue
 from random import Random

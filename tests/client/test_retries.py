@@ -1,7 +1,5 @@
 """Which address the client uses, what it repeats, and which error it reports."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from itertools import permutations
 

@@ -1,7 +1,5 @@
 """The client against servers with unusual certificates, framing and timing."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Copies for which a proxy brings no response."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.client import Client, Failure

@@ -1,7 +1,5 @@
 """What a web handler needs from the Python client, on a node in memory."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """The clients that are commands."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 `make test-clients` installs the clients. Where they are missing, there is nothing to collect here.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Calls simulated nodes through `dynamo_client`, the package that openapi-python-client made."""
 
-from __future__ import annotations
-
 import json
 from importlib import import_module
 from io import BytesIO

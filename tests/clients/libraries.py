@@ -1,7 +1,5 @@
 """The clients that are libraries for Python."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import timedelta
 from io import BytesIO

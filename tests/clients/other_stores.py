@@ -1,7 +1,5 @@
 """Real MinIO, Garage and SeaweedFS on loopback, for mirrors and migrations."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """The S3 API of a running cluster, as the tests of clients use it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

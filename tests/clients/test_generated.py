@@ -1,7 +1,5 @@
 """A client that openapi-python-client makes from `/openapi.json` can call every operation."""
 
-from __future__ import annotations
-
 import importlib
 from collections.abc import Iterator
 from io import BytesIO

@@ -1,7 +1,5 @@
 """Tests that S3 clients for JavaScript do their usual work without a fault."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Imported keys get the same decisions here as in a real MinIO."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

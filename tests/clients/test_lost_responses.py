@@ -3,8 +3,6 @@
 It then sends the request again, here through another node. Each request must take effect once.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import cycle
 from typing import Any

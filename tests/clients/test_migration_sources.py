@@ -1,7 +1,5 @@
 """`dynamo migrate` from real MinIO, Garage and SeaweedFS. Both stores are compared through S3."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """The cut-over and the way back of docs/guides/minio.md, with the guide's own commands."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import ExitStack

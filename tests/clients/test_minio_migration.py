@@ -1,7 +1,5 @@
 """`dynamo migrate` from a real MinIO, and `mc` with MinIO's extensions."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path

@@ -4,8 +4,6 @@ In a container, MinIO takes no peers on loopback. So the test repeats itself in 
 own, which has a second address.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Mirrors to real MinIO and Garage, set up as docs/guides/mirror-providers.md shows."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """A test that a backup survives the loss of a node's disk while restic writes it."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import subprocess

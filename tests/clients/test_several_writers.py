@@ -1,7 +1,5 @@
 """Tests that programs which rely on conditional writes lose nothing when several write at once."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

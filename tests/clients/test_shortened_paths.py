@@ -1,7 +1,5 @@
 """Real HTTP libraries shorten the name `..`, and cannot harm its bucket through any balancer."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import shutil

@@ -1,7 +1,5 @@
 """Unmodified clients obtain temporary credentials, and use them."""
 
-from __future__ import annotations
-
 import io
 import json
 import time

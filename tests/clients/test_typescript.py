@@ -1,7 +1,5 @@
 """The TypeScript programs of docs/reference/api.md compile strictly, and log in."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Tests that each S3 client can do what people use it for."""
 
-from __future__ import annotations
-
 import io
 import json
 import shutil

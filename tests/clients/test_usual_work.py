@@ -1,7 +1,5 @@
 """Tests that S3 clients do their usual work without a fault."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The application in `examples/web` works in Chromium, with the store behind nginx and TLS."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The work that every S3 client can do, as one job that all clients run."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from urllib.request import Request, urlopen

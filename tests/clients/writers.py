@@ -6,8 +6,6 @@ They get the address and the key from the variables of the AWS SDKs, and have no
 writer adds the numbers of `share(NUMBER)`, one commit for each. `read` prints all numbers as JSON.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """The configuration file. A bad one is refused with one line that says how to correct it."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

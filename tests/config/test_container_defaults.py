@@ -1,7 +1,5 @@
 """Tests of the addresses and the name that a node has in the container image."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.config import Address, ConfigError, load

@@ -1,7 +1,5 @@
 """Settings from environment variables. They are checked like those in the file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

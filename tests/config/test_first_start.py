@@ -1,7 +1,5 @@
 """The first start of a node: which secrets it makes, and which it asks for."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shlex

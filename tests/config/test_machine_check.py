@@ -1,8 +1,6 @@
 """Settings that are valid but cannot work on this machine are refused with one line that names the
 key."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Secrets in files of their own, and how strong a secret is."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

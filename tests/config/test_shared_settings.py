@@ -1,7 +1,5 @@
 """The marks of the schema."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dynamo.config import Config

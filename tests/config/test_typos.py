@@ -1,7 +1,5 @@
 """Mistakes that people type into a configuration. Each gets its line, its value and the remedy."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.config import ConfigError, load

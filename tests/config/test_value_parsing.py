@@ -1,7 +1,5 @@
 """Settings with units, quotes and variables, and files with a byte order mark."""
 
-from __future__ import annotations
-
 from operator import attrgetter
 from pathlib import Path
 

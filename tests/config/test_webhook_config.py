@@ -1,7 +1,5 @@
 """Tests of `events.webhooks` in the configuration."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The demo's session: what each key does, and what the terminal says about it."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections.abc import Coroutine, Sequence

@@ -1,7 +1,5 @@
 """The front door of the demo: it passes each request to a node that answers."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Stand-ins for public images, made of this machine's Debian packages and conda-forge's Python."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Gives a machine a clone of the project."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

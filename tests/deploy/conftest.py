@@ -1,7 +1,5 @@
 """Machines that have the image of the working tree."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Checks a node that has no data, while the seed with the data is late."""
 
-from __future__ import annotations
-
 import re
 
 from tests.deploy.machine import Machine

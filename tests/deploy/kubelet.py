@@ -5,8 +5,6 @@ reports its state, and serves its log. It runs on a test machine, and takes that
 There, `logs/POD` has a pod's output, and a file `hold-POD` keeps its container from starting.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """A real Kubernetes control plane on a test machine. `kubelet.py` runs its pods."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import sys

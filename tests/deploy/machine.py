@@ -1,7 +1,5 @@
 """A machine with Podman: its own network, mounts and processes, which end with the test."""
 
-from __future__ import annotations
-
 import os
 import resource
 import shutil

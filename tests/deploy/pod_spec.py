@@ -1,7 +1,5 @@
 """Translates the specification of a pod into arguments of `podman run`."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A server that boots this machine's systemd, in a container with the image's /opt/dynamo."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager

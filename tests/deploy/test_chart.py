@@ -1,7 +1,5 @@
 """The chart on a real control plane, with the commands of docs/guides/kubernetes.md."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

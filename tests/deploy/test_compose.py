@@ -1,7 +1,5 @@
 """Tests of the Compose files, with the commands of the guide."""
 
-from __future__ import annotations
-
 import json
 import re
 import sys

@@ -1,7 +1,5 @@
 """Tests of single containers."""
 
-from __future__ import annotations
-
 import re
 from shlex import quote
 

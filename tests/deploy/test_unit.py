@@ -1,7 +1,5 @@
 """Runs docs/guides/systemd.md under a real systemd."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

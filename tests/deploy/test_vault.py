@@ -1,7 +1,5 @@
 """Runs the Vault recipe of docs/guides/security.md under a real systemd."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

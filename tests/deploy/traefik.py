@@ -1,7 +1,5 @@
 """Traefik as the Ingress controller of a test cluster. As a program, this is its S3 client."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

@@ -4,8 +4,6 @@
 acknowledged file. Once FOLDER/stop exists, it reads them all. Any failed request ends it.
 """
 
-from __future__ import annotations
-
 import sys
 from itertools import count
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A cluster for the tests that speak S3."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.s3 import S3Cluster

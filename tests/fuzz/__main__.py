@@ -6,8 +6,6 @@ Each input is made from its number. If an input does harm, its number and bytes 
 `--start NUMBER --seconds 0` repeats it. Put its bytes into the corpus, and write a test.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

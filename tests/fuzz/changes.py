@@ -1,7 +1,5 @@
 """Random changes to bytes. The result is often almost valid, so that it gets far into a parser."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 from random import Random

@@ -3,8 +3,6 @@
 Each has a corpus, and raises `AssertionError` if an input does harm.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The decoder for chunked request bodies gives the same results as Twisted's, which is slower."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """Web pages of other sites can neither read nor change anything. Other clients are not affected."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,8 +1,6 @@
 """An HTTP connection handles valid, invalid and interrupted requests correctly, however their bytes
 are split."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of the HTTP server with slow clients: bodies that end early or late, and back-pressure."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred
 

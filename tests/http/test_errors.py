@@ -1,7 +1,5 @@
 """An error of a handler reaches the client with its status and code, in the format of its API."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.errors import (

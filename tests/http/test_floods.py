@@ -1,7 +1,5 @@
 """A few clients cannot stop a node, neither by many requests nor by slow or unfinished ones."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of how a node finds a request's client and public origin."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

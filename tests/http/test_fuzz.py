@@ -1,7 +1,5 @@
 """A short run of `make fuzz`, and recorded requests of real clients."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

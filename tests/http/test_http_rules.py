@@ -4,8 +4,6 @@ A row has the bytes that a client sends and the expected answers. Rules for feat
 does not offer (upgrades, proxies, trailers that are kept) have no row.
 """
 
-from __future__ import annotations
-
 from email.utils import parsedate_to_datetime
 
 import attrs

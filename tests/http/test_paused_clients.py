@@ -1,7 +1,5 @@
 """Clients that pause in the middle of a large file cost little memory, and can go on."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """The parser of queries."""
 
-from __future__ import annotations
-
 from urllib.parse import urlencode
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """The parser of heads says what is wrong with a request, so that its sender can mend it."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.http.request_head import BadHead, PartialHead, parse

@@ -1,7 +1,5 @@
 """The printed balancer files treat each route as it declares."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Werkzeug finds each route in Klein's URL maps, and errors go to Klein's error handlers."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.task import Clock
 

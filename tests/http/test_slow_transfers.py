@@ -1,7 +1,5 @@
 """A transfer that progresses is not cut off for memory, and does not starve others."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

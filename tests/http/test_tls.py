@@ -1,7 +1,5 @@
 """The TLS layer on Twisted's real transport, with Python's `ssl` at the far end."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 from collections.abc import Iterator

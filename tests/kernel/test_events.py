@@ -1,7 +1,5 @@
 """The sentences that people read about members, rings, data and problems."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.rebuild.rules.reports import describe_countdown

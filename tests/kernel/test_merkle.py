@@ -1,7 +1,5 @@
 """Merkle trees of fingerprints, compared with plain sets of keys."""
 
-from __future__ import annotations
-
 from array import array
 from functools import cache
 from itertools import pairwise

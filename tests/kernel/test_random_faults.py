@@ -3,8 +3,6 @@
 A seed determines all that happens. A failure names the seed and the faults.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.random_faults import Story

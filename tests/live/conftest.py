@@ -1,7 +1,5 @@
 """Fixtures of all tests with real processes."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support import fork_server

@@ -5,8 +5,6 @@ content follows from the number. Up to `AT_ONCE` of them are on their way at a t
 prints the number of a write once it was acknowledged.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import Callable

@@ -5,8 +5,6 @@ rows that refer to it. Every third batch also deletes an older one. The process 
 a batch once its commit was acknowledged. With `compact`, it compacts the store all the time.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from itertools import count

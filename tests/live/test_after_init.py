@@ -1,7 +1,5 @@
 """The examples work with the key and the certificate of a cluster that `dynamo init` has made."""
 
-from __future__ import annotations
-
 import hmac
 import json
 from collections.abc import Iterator

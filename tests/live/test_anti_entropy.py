@@ -1,7 +1,5 @@
 """Tests that real nodes find differences between their disks and become equal."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import AsyncIterator

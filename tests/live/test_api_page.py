@@ -3,8 +3,6 @@
 `tests/live/test_after_init.py` runs those about keys, and `tests/clients` the generator.
 """
 
-from __future__ import annotations
-
 import subprocess
 from functools import partial
 from pathlib import Path

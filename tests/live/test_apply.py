@@ -1,7 +1,5 @@
 """Tests of `dynamo apply` with real nodes."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The programs of the last release, and the configuration files of each, work with this one."""
 
-from __future__ import annotations
-
 import ast
 import re
 from inspect import signature

@@ -3,8 +3,6 @@
 The lines for TLS and `worker_connections` are edited by `tests.support.balancers`.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 import time

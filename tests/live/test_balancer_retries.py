@@ -1,7 +1,5 @@
 """Tests of which requests nginx and HAProxy send again, with scripted servers in place of nodes."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection

@@ -1,7 +1,5 @@
 """Tests of what nginx and HAProxy could change between a client and real nodes."""
 
-from __future__ import annotations
-
 import json
 import resource
 import time

@@ -1,7 +1,5 @@
 """Tests of the command `dynamo` with real nodes."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

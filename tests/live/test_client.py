@@ -1,7 +1,5 @@
 """The Python client on real nodes: concurrent updates, and partition-aware routing."""
 
-from __future__ import annotations
-
 import runpy
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests of three real nodes, as clients and operators use them."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 from urllib.parse import quote

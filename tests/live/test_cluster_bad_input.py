@@ -4,8 +4,6 @@ The last test looks at what all of them left behind: a node that works, an empty
 without a traceback.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of nodes that run alone, are stopped, have a wrong secret, or have a full disk."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

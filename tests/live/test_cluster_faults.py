@@ -1,7 +1,5 @@
 """Tests that clients notice no failure of a node, and that no acknowledged write is lost."""
 
-from __future__ import annotations
-
 import random
 import shutil
 import signal

@@ -4,8 +4,6 @@ The other guides continue with the cluster of the first. The test supplies what 
 the commands: the failures, and the new disks and machines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path

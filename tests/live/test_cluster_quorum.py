@@ -1,7 +1,5 @@
 """Tests of three real nodes of which some are down: what succeeds, and how the rest fails."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """The console in a real browser, with real nodes behind it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Logging in to the console, and the Keys page, with a real node that asks for keys."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Single sign-on with Chromium, through round-robin nginx, against npm's `oidc-provider`."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

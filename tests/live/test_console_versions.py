@@ -1,7 +1,5 @@
 """Old versions and settings in a real browser, by keyboard alone, and with the command."""
 
-from __future__ import annotations
-
 import json
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """Tests of a copied data directory, beside its original and in its place."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta

@@ -1,7 +1,5 @@
 """Test of bits that flip on the disk of one node of three."""
 
-from __future__ import annotations
-
 import random
 import re
 import signal

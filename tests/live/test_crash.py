@@ -5,8 +5,6 @@ It does not show that the data is on the disk. For this, `tests/kernel/storage/t
 checks the order of syncs, and LMDB gives its own guarantee.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

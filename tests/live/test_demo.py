@@ -1,7 +1,5 @@
 """Tests of `make run` as processes: its output, its keys, and that it leaves no process behind."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pty

@@ -3,8 +3,6 @@
 Tests that need a file system of their own are skipped where it cannot be mounted.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import shutil

@@ -1,7 +1,5 @@
 """A real node whose disk cannot be read, and an operator who follows the advice."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A real node that gets disks, misses one, and gives them up, through the command."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

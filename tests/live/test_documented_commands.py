@@ -3,8 +3,6 @@
 Only blocks that are marked as `sh` are run. Each page has a new cluster.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Test that the programs in `examples/` work with a real node."""
 
-from __future__ import annotations
-
 import os
 import runpy
 import subprocess

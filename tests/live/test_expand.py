@@ -1,7 +1,5 @@
 """A store that began on one machine, or without a secret, gets TLS, keys and more machines."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that the guide leads to a working application, without containers."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

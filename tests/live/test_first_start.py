@@ -3,8 +3,6 @@
 Each machine is a network of its own (a network namespace of Linux), joined by a cable to the other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path

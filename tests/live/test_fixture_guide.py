@@ -1,7 +1,5 @@
 """Tests that the pytest fixture of the guide works in a project of its own."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Tests that a node keeps serving others while a few dozen clients flood it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -3,8 +3,6 @@
 If no tmpfs can be mounted, most tests run with a faked amount of free space instead.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Callable, Iterator

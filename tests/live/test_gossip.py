@@ -1,7 +1,5 @@
 """Tests of gossip between five real nodes that have one seed."""
 
-from __future__ import annotations
-
 import random
 import signal
 from collections.abc import AsyncIterator, Sequence

@@ -1,7 +1,5 @@
 """Tests of nodes with several processes: they are killed, frozen, stopped, grown and shrunk."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Tests of the HTTP server on real sockets: half-closes, resets, full buffers, early responses."""
 
-from __future__ import annotations
-
 import hashlib
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Runs the guide to immutable backups with restic, and damages the repository in between."""
 
-from __future__ import annotations
-
 import os
 import random
 import re

@@ -4,8 +4,6 @@ A stranger listens at the address of a dead node, sends again what it has receiv
 requests that were valid long ago. The client of a revoked key goes on sending requests.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A rebuilt node on loopback that leaves `access` unset, as behind a load balancer."""
 
-from __future__ import annotations
-
 import shutil
 from contextlib import suppress
 from pathlib import Path

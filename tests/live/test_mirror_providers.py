@@ -1,7 +1,5 @@
 """A real node mirrors to stand-ins on loopback, and calls a webhook, through a proxy."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Test of a running node whose data directory loses folders, or is moved away."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests of the package that people install, without the files of this repository."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -8,8 +8,6 @@ no owner.
 To repeat each test, run `REPEAT=20 .venv/bin/pytest tests/live/test_paused_nodes.py`.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable

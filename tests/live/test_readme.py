@@ -1,7 +1,5 @@
 """Tests that the commands of the README work as they are printed, with their ports."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

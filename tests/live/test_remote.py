@@ -1,7 +1,5 @@
 """Tests of replicas on other nodes: the real client with the real peer API, over loopback."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test the fire drill in `examples/`, with real nodes and the real command."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

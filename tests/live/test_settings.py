@@ -1,7 +1,5 @@
 """Tests of nodes whose settings are valid but unusual, or differ from those of other nodes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of a node that gets signals, loses its output or log, or is started a second time."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

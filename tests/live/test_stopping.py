@@ -1,7 +1,5 @@
 """Tests of the stop of a node behind a load balancer, and as the first process of a container."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Tests of `twistd dynamo` as an operator uses it."""
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

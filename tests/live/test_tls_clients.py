@@ -1,7 +1,5 @@
 """Tests that clients with TLS cannot keep more connections than clients without."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

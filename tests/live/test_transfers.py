@@ -4,8 +4,6 @@ The jobs of a test run at the same time, because they mostly wait for timeouts. 
 balancers are shortened, except for that of administrative changes, on which no job may depend.
 """
 
-from __future__ import annotations
-
 import re
 from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing

@@ -1,7 +1,5 @@
 """Test of datagrams from a stranger to real nodes without a secret."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

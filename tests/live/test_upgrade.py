@@ -1,7 +1,5 @@
 """Tests of the upgrade from each release at once, and from the last node by node and back."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -4,8 +4,6 @@ The clocks continue from the time of the archive, so nothing in it expires. The 
 missed writes and a delete, starts late.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import time

@@ -1,7 +1,5 @@
 """Tests that the files of an earlier release are coded after an upgrade."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Errors mean the same to this release as to the last."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Tests that feeds, webhooks, mirrors, conditions and processes go on through an upgrade."""
 
-from __future__ import annotations
-
 import json
 import random
 import signal

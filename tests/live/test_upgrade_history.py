@@ -3,8 +3,6 @@
 The last release is upgraded node by node, and rolled back. The others are upgraded at once.
 """
 
-from __future__ import annotations
-
 import shutil
 from itertools import product
 from random import Random

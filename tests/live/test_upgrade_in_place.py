@@ -1,7 +1,5 @@
 """A node whose package is upgraded while it runs can still restart its processes."""
 
-from __future__ import annotations
-
 import os
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Stores that collide stay apart if either of the two nodes runs this release."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Upgrades with an evicted node, set-aside files and a backup of format 2."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime
 from random import Random

@@ -1,7 +1,5 @@
 """Real nodes of a release that is too old to share a cluster with this one."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """What `dynamo doctor` says about a rollback is true of the last release."""
 
-from __future__ import annotations
-
 import json
 import signal
 from functools import partial

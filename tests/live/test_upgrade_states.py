@@ -1,7 +1,5 @@
 """This release opens clusters that an earlier one has left in a rare state, and ends that state."""
 
-from __future__ import annotations
-
 import pytest
 import pytest_twisted
 

@@ -1,7 +1,5 @@
 """Upgrades of a cluster with several disks, erasure-coded and compressed files, and a backup."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Temporary credentials and issuers during and after an upgrade."""
 
-from __future__ import annotations
-
 import json
 import time
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The links and idempotency keys that clients got from an earlier release stay valid."""
 
-from __future__ import annotations
-
 import json
 from urllib.parse import urlsplit
 

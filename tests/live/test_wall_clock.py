@@ -1,7 +1,5 @@
 """Test that nothing stops when a node's wall clock is set by an hour."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import AsyncIterator

@@ -1,7 +1,5 @@
 """Tests of webhooks with real nodes, sockets and TLS."""
 
-from __future__ import annotations
-
 import io
 import os
 import subprocess

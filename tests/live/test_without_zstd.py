@@ -1,7 +1,5 @@
 """A node on a Python that was built without zstd."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

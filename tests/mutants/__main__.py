@@ -8,8 +8,6 @@ The situations, and the seeds that have found a mutant, must pass without one. T
 if they do not, if a mutant survives, or if a run does not end.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """Ends a run of the simulator as soon as it has violated an invariant."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch

@@ -5,8 +5,6 @@ cause. Each record belongs to the situation of exactly one, and a mutant applies
 only in its own. The journal is still replayed first, which frees nothing but deleted versions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from functools import partial, reduce
 from weakref import WeakKeyDictionary

@@ -1,7 +1,5 @@
 """Runs seeds of the simulator with a mutant, each mutant in a process of its own."""
 
-from __future__ import annotations
-
 import multiprocessing
 import resource
 import time

@@ -1,7 +1,5 @@
 """Mutants of background repair: anti-entropy, scrub, disk recovery and the purge of tombstones."""
 
-from __future__ import annotations
-
 from tests.mutants.patch import Edit, Mutant
 
 MISSED_PURGES_UNNOTICED = Edit(

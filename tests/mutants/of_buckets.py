@@ -1,7 +1,5 @@
 """Mutants of buckets and listings."""
 
-from __future__ import annotations
-
 from tests.mutants.patch import Edit, Mutant
 
 REGISTER = "dynamo.kernel.coordinator.buckets.bucket_register:BucketRegister"

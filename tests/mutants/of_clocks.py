@@ -1,7 +1,5 @@
 """Mutants of the dates and timestamps after a clock correction, and their script."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import attrs

@@ -4,8 +4,6 @@ Each names the situation of `tests.features.conditional_writes.situations` in wh
 matters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from tests.features.conditional_writes.situations import SITUATIONS

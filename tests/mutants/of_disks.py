@@ -1,7 +1,5 @@
 """Mutants of hosts with disks: their shares, and disks that come, die and go."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from dynamo.kernel.ring.layout.host_disks import HostDisk

@@ -1,7 +1,5 @@
 """Mutants of the dots that identify versions, and of their reservation."""
 
-from __future__ import annotations
-
 from tests.mutants.patch import Edit, Mutant
 
 MUTANTS = (

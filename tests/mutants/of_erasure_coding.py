@@ -3,8 +3,6 @@
 Each names the test whose situation needs the rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from dynamo.errors import DynamoError

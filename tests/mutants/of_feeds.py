@@ -3,8 +3,6 @@
 Each names the test of `tests.features.feed.test_feed` whose situation needs the rule.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

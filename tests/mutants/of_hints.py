@@ -1,7 +1,5 @@
 """Mutants of hints, hinted handoff and read repair."""
 
-from __future__ import annotations
-
 from tests.mutants.patch import Edit, Mutant
 
 HANDOFF = "dynamo.kernel.repair.hinted_handoff:HintedHandoff._deliver_batch"

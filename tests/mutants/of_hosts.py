@@ -1,7 +1,5 @@
 """Mutants of hosts with several members: placement, votes, and the number of processes."""
 
-from __future__ import annotations
-
 from tests.mutants.patch import Edit, Mutant
 
 RING = "dynamo.kernel.ring.ring:Ring"

@@ -1,7 +1,5 @@
 """Mutants of the membership protocol."""
 
-from __future__ import annotations
-
 from tests.mutants.patch import Edit, Mutant
 
 MUTANTS = (

@@ -3,8 +3,6 @@
 `tests.sim.test_mirrors` searches for a seed of `dynamo.sim.mirrors` that finds each.
 """
 
-from __future__ import annotations
-
 from tests.mutants.patch import Edit, Mutant
 
 RULES = "dynamo.features.mirrors.rules.last_copies"

@@ -1,7 +1,5 @@
 """Mutants that mishandle an operator's mistake, as earlier releases did, and their scripts."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import attrs

@@ -1,7 +1,5 @@
 """Mutants of moves, and their scripts."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import attrs

@@ -1,7 +1,5 @@
 """Mutants that make an operator's command unsafe. `operator_scripts` has their scenarios."""
 
-from __future__ import annotations
-
 from tests.mutants.of_rings import UNDRAINED
 from tests.mutants.patch import Edit, Mutant
 

@@ -1,7 +1,5 @@
 """Mutants of quorums: which nodes a request asks, and which answers count."""
 
-from __future__ import annotations
-
 from tests.mutants.patch import Edit, Mutant
 
 READS = "dynamo.kernel.quorum.counting:ReadTally"

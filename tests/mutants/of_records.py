@@ -1,7 +1,5 @@
 """Mutants of records: contexts, siblings and time stamps."""
 
-from __future__ import annotations
-
 from tests.mutants.patch import Edit, Mutant
 
 RECORD = "dynamo.kernel.model.record:Record"

@@ -1,7 +1,5 @@
 """Mutants that bring back the faults with which release 0.7.0 hid files after a recovery."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -3,8 +3,6 @@
 Each names the test in which its rule matters.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

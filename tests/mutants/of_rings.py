@@ -1,7 +1,5 @@
 """Mutants of ring changes: the decision, the order of the steps, and the transfer of data."""
 
-from __future__ import annotations
-
 from tests.mutants.of_antientropy import MISSED_PURGES_UNNOTICED
 from tests.mutants.of_hints import ANY_OWNERS_SUFFICE
 from tests.mutants.patch import Edit, Mutant

@@ -1,7 +1,5 @@
 """Mutants of writes that go on while the disk of their entry node stalls."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from tests.mutants.patch import Edit, Mutant

@@ -1,7 +1,5 @@
 """Mutants of storage: commits, chunks, checksums, and the actor of a node that lost its disk."""
 
-from __future__ import annotations
-
 from tests.mutants.patch import Edit, Mutant
 
 COPIES = "dynamo.kernel.storage.records.record_store:RecordStore"

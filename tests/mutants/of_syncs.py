@@ -1,7 +1,5 @@
 """Mutants that each omit one sync of the chunk write path, with the tests that detect them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path

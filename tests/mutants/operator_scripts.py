@@ -3,8 +3,6 @@
 The steps are seconds apart, so a change of timing does not alter what they lead to.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

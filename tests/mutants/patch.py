@@ -8,8 +8,6 @@ The edited function is compiled with the globals of its own module. It replaces 
 modules of `dynamo` that have imported it. Afterwards the original object is put back.
 """
 
-from __future__ import annotations
-
 import functools
 import importlib
 import inspect

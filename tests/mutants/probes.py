@@ -4,8 +4,6 @@ A probe returns True with the unchanged code, and False with the mutant. It does
 the simulator finds the mutant.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any

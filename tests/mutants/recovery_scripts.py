@@ -3,8 +3,6 @@
 The seed chooses only the client's operations and the timing, so most seeds find the mutant.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.sim.combined.plan import CHUNK_BYTES

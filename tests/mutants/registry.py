@@ -17,8 +17,6 @@ Some faults need two edits, because two precautions make up for each other:
   both are often the same member (`only-copy-left-behind`).
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from tests.mutants import (

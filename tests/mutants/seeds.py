@@ -4,8 +4,6 @@ Most seeds find these mutants. So if the timing of the store changes, `python -m
 finds another one. A mutant that only rare seeds find needs a story (`tests.mutants.stories`).
 """
 
-from __future__ import annotations
-
 KNOWN: dict[str, tuple[int, ...]] = {
     "accused-does-not-refute": (1,),
     "acknowledge-before-fsync": (1,),

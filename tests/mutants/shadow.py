@@ -1,7 +1,5 @@
 """Code for mutants that need more than a changed line."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of hunts: their processes and results, and the end of a run after a violation."""
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -1,7 +1,5 @@
 """Tests that each mutant has its effect, and that it can be removed again completely."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Mapping
 from functools import cache

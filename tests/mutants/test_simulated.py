@@ -1,7 +1,5 @@
 """The simulator's oracle notices mutants. No test here needs a particular seed."""
 
-from __future__ import annotations
-
 import re
 
 import attrs

@@ -1,7 +1,5 @@
 """Tests of `GET /v1/room`, of its metrics and its words, on a cluster with made-up disks."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of the history of the room, the forecast, and the early warning."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Messages to clients about the cluster: only the members, problems and rings that have changed."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 from typing import Any

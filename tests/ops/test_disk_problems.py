@@ -1,7 +1,5 @@
 """Tests what nodes say about the disks of a host with several."""
 
-from __future__ import annotations
-
 import errno
 from typing import Any
 

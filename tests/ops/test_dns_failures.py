@@ -1,7 +1,5 @@
 """The diagnosis names a host name that does not resolve, and blames nothing else."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

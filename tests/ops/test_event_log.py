@@ -1,7 +1,5 @@
 """The log from which each client gets the events that it has not seen."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

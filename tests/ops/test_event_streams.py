@@ -1,7 +1,5 @@
 """`GET /v1/events`: a stream of events to each client that watches the cluster."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

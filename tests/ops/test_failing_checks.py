@@ -1,7 +1,5 @@
 """A check that raises an error is reported, and all other monitoring keeps working."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

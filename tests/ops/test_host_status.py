@@ -1,7 +1,5 @@
 """The processes of a host, put together as one node."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.features.multicore.host_problems import merge_problems

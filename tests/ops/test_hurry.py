@@ -1,7 +1,5 @@
 """Hurrying a scheduled task starts a pass."""
 
-from __future__ import annotations
-
 from tests.kernel.rebalance.test_cleanup import clear
 from tests.kernel.repair.test_anti_entropy import write
 from tests.support.cluster import API_PORT, TestCluster

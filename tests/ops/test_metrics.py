@@ -1,7 +1,5 @@
 """Metrics of requests and replica operations, as a Prometheus scraper reads them."""
 
-from __future__ import annotations
-
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 

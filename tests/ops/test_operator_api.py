@@ -1,7 +1,5 @@
 """The HTTP API for operators: list, pause, resume and hurry background tasks."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

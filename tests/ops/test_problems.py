@@ -1,7 +1,5 @@
 """The rules by which a node reports problems."""
 
-from __future__ import annotations
-
 from shlex import split
 from typing import Any
 

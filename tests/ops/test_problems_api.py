@@ -1,7 +1,5 @@
 """The HTTP API for the problems of a node."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from twisted.internet.defer import succeed

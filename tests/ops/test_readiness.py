@@ -1,7 +1,5 @@
 """Full and read-only disks take a node out of a load balancer, but never the last one."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from unittest.mock import Mock
 

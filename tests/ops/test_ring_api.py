@@ -1,7 +1,5 @@
 """The HTTP API for ring changes: plans, and requests to leave or to remove a member."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

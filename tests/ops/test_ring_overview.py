@@ -1,7 +1,5 @@
 """The choice of the partitions that an overview of the ring shows."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.kernel.ring.ring import Ring, RingMember

@@ -1,7 +1,5 @@
 """The HTTP API for the overview of the ring."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The availability of S3 requests, which need a strict quorum even in a sloppy bucket."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

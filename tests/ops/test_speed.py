@@ -1,7 +1,5 @@
 """The verdicts on the speed of a process and a disk, and the problems that follow from them."""
 
-from __future__ import annotations
-
 import random
 from itertools import cycle
 from pathlib import Path

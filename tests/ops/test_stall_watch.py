@@ -1,7 +1,5 @@
 """Which background tasks count as stalled."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The first lines that a node logs, and its warnings of what strangers could do."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The tolerated failures count only members that can serve, and a shared disk once."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred

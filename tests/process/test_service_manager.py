@@ -1,7 +1,5 @@
 """Tests of the reports to systemd, with a real datagram socket."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from pathlib import Path

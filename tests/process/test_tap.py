@@ -1,7 +1,5 @@
 """The parts that `dynamo.tap` passes to the node and to twistd."""
 
-from __future__ import annotations
-
 import os
 import random
 import sys

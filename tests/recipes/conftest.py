@@ -1,7 +1,5 @@
 """A cluster of three nodes from `dynamo init`, which all recipes share."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -4,8 +4,6 @@ It consists of Linux namespaces. Its network has only a loopback interface, /etc
 begins empty. All its processes end with it.
 """
 
-from __future__ import annotations
-
 import select
 import shlex
 import shutil

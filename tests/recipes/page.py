@@ -1,7 +1,5 @@
 """The commands of docs/guides/recipes.md."""
 
-from __future__ import annotations
-
 import re
 
 from tests.support.launcher import ROOT

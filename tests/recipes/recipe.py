@@ -1,7 +1,5 @@
 """A copy of a recipe on a host, and the checks that all recipes share."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from collections.abc import Callable, Mapping, Set

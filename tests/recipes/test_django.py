@@ -1,7 +1,5 @@
 """Chromium uploads to the Django recipe, and verifies the certificate of the store."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 

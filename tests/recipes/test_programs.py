@@ -1,7 +1,5 @@
 """Each recipe stores data through its program, frees space, and reads the data back."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

@@ -1,7 +1,5 @@
 """A node's API for clients, in front of a cluster in memory."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.http import Client

@@ -1,7 +1,5 @@
 """A request gets one true answer, although a load balancer may send it to several nodes."""
 
-from __future__ import annotations
-
 import json
 from itertools import count
 from unittest import mock

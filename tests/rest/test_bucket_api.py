@@ -1,7 +1,5 @@
 """Buckets over `/v1` on real nodes: what a request changes, and what people are told."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

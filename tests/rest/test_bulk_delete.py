@@ -1,7 +1,5 @@
 """`DELETE /v1/buckets/BUCKET/objects` does what single deletes do."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

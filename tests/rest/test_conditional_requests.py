@@ -1,7 +1,5 @@
 """Conditional requests by RFC 9110 §13.2.2."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

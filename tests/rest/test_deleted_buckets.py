@@ -1,7 +1,5 @@
 """The routes for deleted buckets, their permissions, and their audit entries."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

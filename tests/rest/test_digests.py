@@ -1,7 +1,5 @@
 """The check of a body against its digests, which all APIs share."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """A bucket changes to last-write-wins only when no node has missed a write."""
 
-from __future__ import annotations
-
 import json
 from unittest import mock
 

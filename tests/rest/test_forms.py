@@ -1,7 +1,5 @@
 """The form API does each documented operation and refuses every kind of bad input."""
 
-from __future__ import annotations
-
 import json
 import random
 from urllib.parse import urlencode

@@ -1,7 +1,5 @@
 """Options that `/v1` would ignore are rejected where that could delete or expose data."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from tests.support.s3 import API_PORT, S3Cluster

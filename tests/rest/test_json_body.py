@@ -1,7 +1,5 @@
 """A malformed JSON body is refused cheaply, with a message that names its mistake."""
 
-from __future__ import annotations
-
 import cProfile
 import json
 from typing import Annotated

@@ -1,7 +1,5 @@
 """`/openapi.json` has each route of a node, and the node answers as it says."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

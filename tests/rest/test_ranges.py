@@ -1,7 +1,5 @@
 """Byte ranges: a client gets exactly the bytes that it asked for."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The reference explains each route and error code of the forms and `/v1`, and no others."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

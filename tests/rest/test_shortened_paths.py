@@ -1,7 +1,5 @@
 """A request for a file cannot harm its bucket, although HTTP libraries shorten `.` and `..`."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Every read shows all siblings that its context covers."""
 
-from __future__ import annotations
-
 from email import message_from_bytes
 
 import pytest

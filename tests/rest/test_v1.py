@@ -1,8 +1,6 @@
 """The HTTP API for buckets and objects: each answer of the contract, and every kind of bad
 input."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from unittest.mock import ANY

@@ -1,7 +1,5 @@
 """Tests of reads through the objects API: versions, conditions, ranges and broken streams."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 from unittest.mock import ANY

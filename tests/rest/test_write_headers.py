@@ -1,7 +1,5 @@
 """Headers of writes: each is stored and returned, checked, or refused. None is ignored silently."""
 
-from __future__ import annotations
-
 import base64
 import gzip
 import hashlib

@@ -1,7 +1,5 @@
 """A thread is blocked only while it sleeps in an I/O call."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

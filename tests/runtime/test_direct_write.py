@@ -1,7 +1,5 @@
 """Writes to a TCP connection without a detour through the reactor, on Twisted's real transport."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from contextlib import suppress

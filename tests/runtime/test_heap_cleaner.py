@@ -1,7 +1,5 @@
 """A quiet process frees its garbage, although it allocates too little to start a collection."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 

@@ -1,7 +1,5 @@
 """Locks and semaphores with long queues."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 

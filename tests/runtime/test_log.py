@@ -1,7 +1,5 @@
 """The log has one line for each event, filters by level, and cannot be forged by a client."""
 
-from __future__ import annotations
-
 import io
 import json
 import signal

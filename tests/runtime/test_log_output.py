@@ -1,7 +1,5 @@
 """Logging copes with a log file that is moved, truncated or full, and never stops the node."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator

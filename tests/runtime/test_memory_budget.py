@@ -1,7 +1,5 @@
 """The budget for the memory of request and response bodies."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Pauses of a process, and the largest age that a newly found request can have."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from types import SimpleNamespace

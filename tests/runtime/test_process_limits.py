@@ -1,7 +1,5 @@
 """Only memory that is in use goes into huge pages, so that they take little more of it."""
 
-from __future__ import annotations
-
 from dynamo.runtime.process_limits import find_huge_page_candidates
 
 MIB = 1 << 20

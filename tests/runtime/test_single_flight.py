@@ -1,7 +1,5 @@
 """Concurrent callers share one computation."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from dynamo.runtime.single_flight import SingleFlight

@@ -1,7 +1,5 @@
 """Long turns of the reactor are reported by name, and long pages are computed in slices."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests which paths a unit is found to protect. tests/deploy has a real systemd."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

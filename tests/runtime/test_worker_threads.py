@@ -1,7 +1,5 @@
 """The writer thread, with a reactor that is only a queue."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Access keys and secrets in a simulated cluster: revocations, and changes of the secret."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that requests succeed while nodes crash in turn, and that the oracle notices if not."""
 
-from __future__ import annotations
-
 from random import Random
 from unittest.mock import Mock
 

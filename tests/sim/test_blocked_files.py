@@ -1,7 +1,5 @@
 """A ring change that waits for one damaged file names commands that end the wait."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Tests of what the commands say about buckets and files, on a simulated cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

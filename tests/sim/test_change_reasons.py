@@ -1,7 +1,5 @@
 """A ring change that waits names the present reason."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.task import deferLater
 

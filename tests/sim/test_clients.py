@@ -1,7 +1,5 @@
 """Tests that simulated clients give up, keep their requests in order, and send them again."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

@@ -1,7 +1,5 @@
 """A node whose clock is an hour off writes in buckets where the latest write wins."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Combined runs: fixed seeds, their plans, and the oracle's view of the disks."""
 
-from __future__ import annotations
-
 import gc
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests of the command `python -m dynamo.sim`: output, exit status and repeatable seeds."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

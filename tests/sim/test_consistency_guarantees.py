@@ -1,7 +1,5 @@
 """Overlapping attempts on simulated nodes end as docs/reference/consistency.md says."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from unittest.mock import patch

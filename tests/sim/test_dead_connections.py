@@ -1,7 +1,5 @@
 """Idle connections that the other node has lost, which only the next request shows."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.sim.faults.network import LinkFaultInjector

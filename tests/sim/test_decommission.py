@@ -3,8 +3,6 @@
 No disk is lost that N and W do not allow, so no file may be lost.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that the diagnosis agrees with real requests, and that its advice works."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Tests of the simulated disk: what crashes and faults leave on it, and when it answers."""
 
-from __future__ import annotations
-
 import gc
 import resource
 from collections import Counter

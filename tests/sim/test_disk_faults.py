@@ -1,7 +1,5 @@
 """Tests of the faults of a simulated disk, and of random histories with crashes."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from functools import partial

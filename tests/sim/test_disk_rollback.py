@@ -1,7 +1,5 @@
 """Test that a node whose disk was restored from a backup issues no dot a second time (I5)."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.kernel.storage.row_codec import RECORD_ROWS

@@ -1,7 +1,5 @@
 """A decommission keeps its progress across a restart, unless the restart may have lost data."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.task import deferLater
 

@@ -1,7 +1,5 @@
 """The sentences that a client of one node reads about the whole cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.sim.shell import Cluster

@@ -1,7 +1,5 @@
 """An excuse needs its cause to have happened. The same symptom without it is a violation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext, suppress
 from random import Random

@@ -1,7 +1,5 @@
 """One member that cannot do its part stops nobody, and serves nothing that is gone."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Cuts the power of a simulated disk at every step between a chunk write and its commit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import count

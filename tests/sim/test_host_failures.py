@@ -1,7 +1,5 @@
 """Clients of a cluster in which processes and whole hosts die."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.sim.shell import Cluster, RequestFailed

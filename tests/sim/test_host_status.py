@@ -1,7 +1,5 @@
 """What operators see of hosts with several processes, through any of these processes."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 

@@ -1,7 +1,5 @@
 """Tests of the simulated clients' HTTP client: reading responses and reporting failures."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Test of a node that joins a cluster of 24 members."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

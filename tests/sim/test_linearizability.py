@@ -1,7 +1,5 @@
 """Tests of the search for an order that explains all answers about a file."""
 
-from __future__ import annotations
-
 from itertools import combinations, permutations
 from math import inf
 from random import Random

@@ -1,7 +1,5 @@
 """Tests of a node that lost its disk: it reports no file as missing, and recovers everything."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from typing import Any
 

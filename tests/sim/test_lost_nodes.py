@@ -1,7 +1,5 @@
 """Whichever nodes are lost, the commands that `dynamo doctor` prints restore the cluster."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Two simulated sites lose no content by a mirror's doing, and the runs would notice it."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.sim.mirrors.long_waits import CAUSES, DAY_S

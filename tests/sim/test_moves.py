@@ -1,7 +1,5 @@
 """Moves beside writers and crashes lose nothing, and the oracle would notice a loss."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

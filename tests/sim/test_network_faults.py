@@ -1,7 +1,5 @@
 """Tests of the simulator's network faults: their effect, their targets and their end."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.sim.world.network import TCP_TIMEOUT_S

@@ -1,7 +1,5 @@
 """Tests that the trace shows what nodes log, and that errors in a log are violations."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable
 

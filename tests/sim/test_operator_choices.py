@@ -1,7 +1,5 @@
 """The simulated operator chooses as a real one would, and the product's faults still show."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import pytest

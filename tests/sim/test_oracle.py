@@ -1,7 +1,5 @@
 """Tests of the oracle on whole runs. It finds bugs of nodes, and does not report mere faults."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cache
 from random import Random

@@ -1,7 +1,5 @@
 """Tests of the rules by which the oracle judges a history of writes, on histories made by hand."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the oracle's check that a node stores a record only after the record's chunks."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Tests of the oracle's checks of each commit: repeated dots, lost knowledge, dropped copies."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from typing import Any

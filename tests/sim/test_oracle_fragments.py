@@ -1,7 +1,5 @@
 """The oracle allows freeing fragments during a removal only for a version that was replaced."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the oracle's check that Merkle trees differ where the records of two owners differ."""
 
-from __future__ import annotations
-
 from functools import partial
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Tests of the oracle's checks during a run: acknowledgements, reads, listings and failures."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of the oracle's checks of reads while hints are pending or few nodes answer."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.kernel.model.record import Record

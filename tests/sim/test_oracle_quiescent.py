@@ -1,7 +1,5 @@
 """Tests of the oracle's checks of a cluster at rest, on histories made by hand."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any

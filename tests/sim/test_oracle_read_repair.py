@@ -1,7 +1,5 @@
 """Tests of the oracle's check that a read repairs the owners that answer it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

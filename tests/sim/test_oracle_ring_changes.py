@@ -1,7 +1,5 @@
 """Tests of the oracle's checks of ring changes, on layouts and disks made by hand."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of the oracle's checks of buckets with versioning, on histories made by hand."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.sim.oracle.versions import VersionListingChecker

@@ -1,7 +1,5 @@
 """Most owners of a file are cut off together while the ring changes, and still see each other."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

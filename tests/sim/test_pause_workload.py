@@ -1,7 +1,5 @@
 """Tests of simulated sleeps: what clients do around them, and the oracle's check of buckets."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 from typing import Any

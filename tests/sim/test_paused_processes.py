@@ -1,7 +1,5 @@
 """Tests that a sleeping process, or a link that holds packets back, delays data and loses none."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A host pauses during copies, completions and versioned reads, while their sources are deleted."""
 
-from __future__ import annotations
-
 from random import Random
 
 import attrs

@@ -1,7 +1,5 @@
 """Tests of the problems that simulated nodes report, and of when they stop reporting them."""
 
-from __future__ import annotations
-
 import errno
 import os
 from math import inf

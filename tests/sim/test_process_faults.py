@@ -1,7 +1,5 @@
 """Tests of the simulator's faults of processes, clocks and disks."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 from random import Random
 

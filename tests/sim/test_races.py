@@ -1,7 +1,5 @@
 """Simulated clients race for files, and the oracle judges their answers."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

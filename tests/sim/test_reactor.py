@@ -1,7 +1,5 @@
 """Tests of the simulated network and schedule, with any random numbers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

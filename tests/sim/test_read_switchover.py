@@ -3,8 +3,6 @@
 The members agreed on the switch because they held this owner dead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

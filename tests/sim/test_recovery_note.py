@@ -1,7 +1,5 @@
 """The note that a member recovers its data ends soon after the recovery."""
 
-from __future__ import annotations
-
 from dynamo.kernel.membership.handshake import RECOVERY_POLL_S
 from tests.support.machine_fleet import MachineFleet
 

@@ -1,7 +1,5 @@
 """Empty nodes found no store beside their seeds, and two used stores wait for a safe merge."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import attrs

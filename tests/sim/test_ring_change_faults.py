@@ -1,7 +1,5 @@
 """Tests of ring changes as faults of the simulator."""
 
-from __future__ import annotations
-
 from random import Random
 
 import attrs

@@ -1,7 +1,5 @@
 """Tests of the scenarios, which repeat situations that single random faults rarely cause."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

@@ -1,7 +1,5 @@
 """Tests that no seed of a fixed set violates an invariant."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Tests of the simulated cluster for a Python prompt, by the steps in its documentation."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.sim.shell import Cluster, RequestFailed

@@ -1,7 +1,5 @@
 """Tests that a failing plan is made smaller and still fails in the same way."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

@@ -1,7 +1,5 @@
 """Tests that a simulated cluster names a slow node as what it is, and a healthy one never."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker

@@ -1,7 +1,5 @@
 """A write that may have replaced another counts as its copy, unless it has lost to that write."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import pytest

@@ -1,7 +1,5 @@
 """A combined run notices if the status promises more failures than requests survive."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

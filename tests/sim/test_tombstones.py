@@ -1,7 +1,5 @@
 """Tests of deletes on a simulated cluster: nothing comes back, and tombstones are purged."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

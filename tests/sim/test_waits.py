@@ -1,7 +1,5 @@
 """Tests that a ring change ends although a disk recovers or nodes restart meanwhile."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred
 

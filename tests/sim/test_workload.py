@@ -1,7 +1,5 @@
 """Tests of the random operations that simulated clients execute."""
 
-from __future__ import annotations
-
 from collections import Counter
 from random import Random
 

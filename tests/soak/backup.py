@@ -4,8 +4,6 @@ The backup runs during writes, deletes and a node crash, and the first run of ea
 killed. Every old access key is then tested against the new cluster, which has a different secret.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

@@ -8,8 +8,6 @@ A bucket and a key that the faulty member already knew are also deleted. The exi
 still serves them, or if a change takes over 2 s.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -7,8 +7,6 @@ over 20 s, except for a body that was streaming when the fault began. Those are 
 It requires root, iproute2, nginx and HAProxy.
 """
 
-from __future__ import annotations
-
 import argparse
 import io
 import os

@@ -4,8 +4,6 @@ Each client opens a connection, sends one request and never retries. The burst i
 that three nodes reach with a few clients. It requires nginx and HAProxy.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import io

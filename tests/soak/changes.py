@@ -13,8 +13,6 @@ At the end, every key is read, every listing is compared, and each node's data i
 share. The exit status is 1 if anything was wrong or did not finish.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

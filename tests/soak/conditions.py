@@ -10,8 +10,6 @@ A client repeats a request through the next node until it has an answer, as the 
 exit status is 1 if an answer was wrong.
 """
 
-from __future__ import annotations
-
 import argparse
 import base64
 import hashlib

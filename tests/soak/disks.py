@@ -6,8 +6,6 @@ nodes report it, another fails and is replaced, and a third is removed. The exit
 request fails, or if the failed or removed disk's directory is not empty.
 """
 
-from __future__ import annotations
-
 import argparse
 import fcntl
 import json

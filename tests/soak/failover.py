@@ -7,8 +7,6 @@ script waits until all hints are delivered, and checks for a sample of the objec
 have them.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import time

@@ -7,8 +7,6 @@ objects are reread at the end. The exit status is 1 after a wrong response, or i
 long or slows clients too much.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import threading

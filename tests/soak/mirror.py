@@ -5,8 +5,6 @@ other side has to list the same files with the same ETags soon after the last wr
 content of each file is compared.
 """
 
-from __future__ import annotations
-
 import argparse
 from urllib.parse import urlsplit
 

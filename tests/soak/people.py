@@ -4,8 +4,6 @@ It needs `make test-clients` for `oidc-provider` and the balancer's ports 443, 9
 and 9080. For these, run it as root, or in a network namespace (`unshare -rn`) with loopback up.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -9,8 +9,6 @@ memory is anonymous plus mapped files. From the last ten minutes of the first ho
 second, the medians must grow by less than 3 %. Logs are not judged, nor is the memory of n3.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import time

@@ -7,8 +7,6 @@ is not modelled. In the control, the node's syncs do nothing, so it must lose da
 Requires root, a C compiler, and mkfs for each file system.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import random

@@ -12,8 +12,6 @@ There are four parts. Without a name, all of them run:
   it comes back, and no object may reappear.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

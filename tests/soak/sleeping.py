@@ -11,8 +11,6 @@ Responses are checked by `tests/soak/harness/answers.py`. A violation prints the
 sets exit status 1.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -5,8 +5,6 @@ for three quarters of each period. The exit status is 1 if a healthy node is rep
 is not reported in time, or a firewall is blamed.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import threading

@@ -11,8 +11,6 @@ At the end every key is read. The exit status is 1 if a request failed, a respon
 did not finish, a node logged a traceback, or a node that was never killed was reported as down.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterator

@@ -8,8 +8,6 @@ end healthy. Faults begin between two requests; `balancers` covers those that a 
 It requires root, for ext4 in sparse files, and nginx or HAProxy.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -4,8 +4,6 @@ Clients write and delete through S3 while the nodes are killed in turn. The rece
 third request.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 

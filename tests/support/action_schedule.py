@@ -1,7 +1,5 @@
 """A schedule of actions in virtual time."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Bucket tables with a long history."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import succeed
 
 from dynamo.features.access.rules.entries import Right, StoredKey, encode_key, key_entry_name

@@ -1,7 +1,5 @@
 """Clients that use the forms and `/v1` through a balancer, and never retry."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress

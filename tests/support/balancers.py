@@ -4,8 +4,6 @@ A live test takes the fixture `balancer`, and builds its cluster with `cluster_b
 directly, through nginx and through HAProxy, and expects the same results.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

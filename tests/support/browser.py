@@ -9,8 +9,6 @@ It speaks the DevTools protocol over a pair of pipes, so it needs no library and
 has a limit. `tests/conftest.py` skips tests if there is no Chromium.
 """
 
-from __future__ import annotations
-
 import base64
 import fcntl
 import json

@@ -5,8 +5,6 @@ at once. `python -m tests.support.census FOLDER` prints the costs by stage and f
 the records with the whole suite.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -1,7 +1,5 @@
 """Prints the tests of the packages that differ from a commit, for `make test-changed`."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Iterable

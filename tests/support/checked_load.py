@@ -1,7 +1,5 @@
 """Clients behind a load balancer, which check every answer and never try a second time."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Mapping, Sequence

@@ -13,8 +13,6 @@ Time only passes in calls such as `run` and `pass_time`, and jumps from one sche
 next.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable
 from functools import cache
 from random import Random

@@ -1,7 +1,5 @@
 """The nodes of `tests.support.cluster`: the real parts, with a disk in memory and direct links."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

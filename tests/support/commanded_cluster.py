@@ -1,7 +1,5 @@
 """A simulated cluster that the real command `dynamo` operates, without sockets or real time."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Mapping
 from io import BytesIO

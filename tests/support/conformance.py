@@ -8,8 +8,6 @@ costs no time. Each address in a generated body is replaced by that of a second 
 This is a program of its own, because schemathesis changes how hypothesis draws for all other tests.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import re

@@ -6,8 +6,6 @@ The tests of the console use it for states that `ServedCluster` cannot reach che
 A person can look at the pages with it, without any node.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import queue

@@ -1,7 +1,5 @@
 """The CPU time of a process and all its descendants. Only Linux reports running descendants."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Real stores with known contents, and ways to damage their files."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from pathlib import Path

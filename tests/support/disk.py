@@ -1,7 +1,5 @@
 """A `RecordStore` on engines in memory, for tests of the storage layer. Commits end at once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from unittest.mock import Mock

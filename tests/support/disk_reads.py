@@ -1,7 +1,5 @@
 """Clusters whose nodes find the bodies of files only on their disks, which are fast."""
 
-from __future__ import annotations
-
 from dynamo.kernel.coordinator.reads import OWNER_TIMEOUT_S
 from dynamo.kernel.storage.disk.preloader import Preloader
 from tests.support.cluster import TestCluster

@@ -3,8 +3,6 @@
 The nodes use the real peer transport. The simulated TCP has handshakes but no congestion control.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Coroutine
 from random import Random

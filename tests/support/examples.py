@@ -4,8 +4,6 @@ Both tiers try a quarter of them but at least ten, and the same ones each time.
 `make explore` tries all, and new ones each time.
 """
 
-from __future__ import annotations
-
 from hypothesis import settings
 from hypothesis.internal.conjecture import providers
 

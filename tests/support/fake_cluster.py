@@ -7,8 +7,6 @@ It does what a test or a person tells it to do, such as `kill("n3")`, and answer
 `/v1`. The sentences of its problems come from the real rules.
 """
 
-from __future__ import annotations
-
 import random
 import threading
 from collections import deque

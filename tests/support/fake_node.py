@@ -6,8 +6,6 @@ folders. A node named "dies" ends at once with status 3. A node named "deaf" ign
 A node named "late" is joining for some polls, and fails each write meanwhile.
 """
 
-from __future__ import annotations
-
 import json
 import signal
 import sys

@@ -3,8 +3,6 @@
 They run on any reactor. They check no secret, which the tests with MinIO and Garage do.
 """
 
-from __future__ import annotations
-
 import base64
 import gzip
 import hashlib

@@ -4,8 +4,6 @@ The node carries the first attempt out, and only its response is lost. That is t
 repetition, and a real crash rarely hits it.
 """
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer

@@ -1,7 +1,5 @@
 """Each job on files of the command line and the Python client, with a check of its effect."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

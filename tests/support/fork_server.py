@@ -5,8 +5,6 @@ release once, and each node is a fork of it. From there on a node runs what `twi
 without huge pages. Tests of the command line itself start `twistd` instead.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import json

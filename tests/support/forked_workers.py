@@ -4,8 +4,6 @@ The supervisor has threads and a reactor, so it cannot be forked safely. A templ
 splits off before `twistd` runs, forks each worker instead, and the supervisor adopts it.
 """
 
-from __future__ import annotations
-
 import ctypes
 import fcntl
 import json

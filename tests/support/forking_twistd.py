@@ -4,8 +4,6 @@ Each line of its input is a request in JSON, and it prints a line in response. I
 input, and kills the nodes that are left.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import json

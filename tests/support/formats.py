@@ -1,7 +1,5 @@
 """Describes all that nodes send to each other or store, with one line for each field."""
 
-from __future__ import annotations
-
 import enum
 import pkgutil
 from collections.abc import Iterator

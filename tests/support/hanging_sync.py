@@ -1,7 +1,5 @@
 """A commit whose jobs have run, and whose sync does not end."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 from unittest.mock import patch

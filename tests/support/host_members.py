@@ -1,7 +1,5 @@
 """The first member of the host n1, among made-up peers, to see which members it asks for."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """An HTTP client that talks to a site without a network, over a transport in memory."""
 
-from __future__ import annotations
-
 import gc
 import json
 from collections.abc import Callable, Iterator, Mapping

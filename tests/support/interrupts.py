@@ -1,7 +1,5 @@
 """Programs that get Ctrl-C while they still start."""
 
-from __future__ import annotations
-
 _HEAD = """
 import signal, sys
 

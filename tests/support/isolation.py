@@ -4,8 +4,6 @@ Collecting an abandoned cluster closes its coroutines, and logs its unhandled er
 observes the log would see these or not, depending on the files that its worker ran before.
 """
 
-from __future__ import annotations
-
 import gc
 from pathlib import Path
 

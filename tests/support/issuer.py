@@ -1,7 +1,5 @@
 """An OpenID Connect issuer on a simulated network."""
 
-from __future__ import annotations
-
 import json
 from urllib.parse import parse_qsl
 

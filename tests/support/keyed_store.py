@@ -1,7 +1,5 @@
 """A cluster with access keys, and requests for each of its routes."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

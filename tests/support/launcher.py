@@ -4,8 +4,6 @@ It needs no reactor. `tests.support.processes` adds an asynchronous client, and
 `bench.harness.nodes` a blocking one.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import random

@@ -1,7 +1,5 @@
 """A node with the bucket `box`, for tests of presigned URLs and CORS under `/v1`."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -4,8 +4,6 @@ A link can be slow, lossy, cut or silent. All messages are encoded and decoded, 
 share an object.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """A webhook for tests with real nodes."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 from urllib.parse import unquote_plus

@@ -1,7 +1,5 @@
 """Lets a test hear what is logged."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -3,8 +3,6 @@
 Each dependency of the node is pinned to its lower bound. The tools of developers are not pinned.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 from pathlib import Path

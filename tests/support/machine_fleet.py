@@ -1,7 +1,5 @@
 """Simulated machines that run any data directory under any name, and their client."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """Machines for tests. Each is a network of its own (a network namespace of Linux)."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """The chunk store in memory. It keeps all rules of `dynamo.kernel.storage.disk.chunks.Chunks`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Both ends of the requests between nodes, for tests without a cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

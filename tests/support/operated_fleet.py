@@ -1,7 +1,5 @@
 """Simulated machines with measured disks, on which tests store files and run `dynamo` commands."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from hashlib import shake_128

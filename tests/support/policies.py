@@ -1,7 +1,5 @@
 """Asks a policy about a request."""
 
-from __future__ import annotations
-
 from dynamo.features.access.rules.statements import Policy, PolicyRequest, Verdict
 
 

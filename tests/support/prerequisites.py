@@ -4,8 +4,6 @@
 every tool, so a skip for a missing tool or module is a failure there.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -5,8 +5,6 @@ has a deadline. If it passes, the test fails and shows the last answers and logs
 killed at the end. If the test run itself is killed, the kernel kills them.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence

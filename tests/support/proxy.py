@@ -1,7 +1,5 @@
 """An HTTP proxy for tests. It calls one address only, whatever it is asked for."""
 
-from __future__ import annotations
-
 import re
 import time
 

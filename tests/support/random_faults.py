@@ -4,8 +4,6 @@ Each write has a unique body. It carries the context of a read, or an empty one.
 exactly which older writes it may replace. These are the writes that its client has read.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

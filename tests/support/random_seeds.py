@@ -1,7 +1,5 @@
 """Seeds of tests that do random things."""
 
-from __future__ import annotations
-
 import os
 import random
 import sys

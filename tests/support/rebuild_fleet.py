@@ -1,7 +1,5 @@
 """A simulated cluster with `repair.rebuild_after`, whose nodes and disks fail and return."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Sequence
 from random import Random

@@ -1,7 +1,5 @@
 """A receiver of webhooks on a simulated network, and the requests that make a bucket use it."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

@@ -3,8 +3,6 @@
 Their code comes from git's history.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

@@ -8,8 +8,6 @@ The nodes work whenever a client sends or looks. The server has a clock of its o
 tests move.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Ring changes on the cluster of `tests.support.nodes`, and checks of their results."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """The routes of the API port, found in the source and not through a node."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from pkgutil import walk_packages
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs the demo with fake nodes: `python -m tests.support.run_demo CONF ...`."""
 
-from __future__ import annotations
-
 import sys
 import time
 

@@ -1,7 +1,5 @@
 """Clients that keep a cluster busy while a test does something to its nodes."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Any
 

@@ -3,8 +3,6 @@
 The client sends requests as they are given, without a library that would correct them.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """An in-memory cluster with an S3 port, which the real command `dynamo` operates."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from collections.abc import Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """A cluster in one process with several users of S3."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from tests.support.s3 import BUCKET, WITH_KEYS, Answer, S3Cluster

@@ -4,8 +4,6 @@ A real node in memory answers the requests for buckets and files. A test scripts
 cannot show cheaply: other members and broken answers. It sees all requests.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import defaultdict

@@ -3,8 +3,6 @@
 They need a MessagePack body, a policy, a real folder, an issuer, a cluster secret or a dead node.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any, Protocol

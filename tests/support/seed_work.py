@@ -3,8 +3,6 @@
 The children import this module. It imports nothing, so that they start at once.
 """
 
-from __future__ import annotations
-
 import os
 import time
 

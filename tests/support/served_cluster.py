@@ -4,8 +4,6 @@ A thread passes the bytes of real connections into the simulated network, and le
 follow real time. A test skips a long wait with `run`.
 """
 
-from __future__ import annotations
-
 import selectors
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Sets files aside without a rollback, for the tests of what happens to them afterwards."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from dynamo.kernel.storage.records import record_rows, row_keys

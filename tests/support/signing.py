@@ -1,7 +1,5 @@
 """Signs requests with an access key, as S3 clients do (AWS Signature Version 4)."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from datetime import UTC, datetime

@@ -3,8 +3,6 @@
 Each call moves the clock until the disk has answered.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """A simulated cluster whose links tests can probe with datagrams and streams of their own."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.protocol import ClientFactory, DatagramProtocol, Protocol

@@ -3,8 +3,6 @@
 `dynamo.sim.shell.Cluster` has the same nodes, but sends its requests over HTTP.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Iterable
 from typing import Any
 

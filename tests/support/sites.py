@@ -1,7 +1,5 @@
 """Several clusters on one simulated network, for the tests of mirrors."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from http.client import parse_headers

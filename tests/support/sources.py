@@ -1,7 +1,5 @@
 """The source files of this repository, for tests of their shape."""
 
-from __future__ import annotations
-
 import ast
 from functools import cache
 from pathlib import Path

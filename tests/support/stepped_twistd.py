@@ -6,8 +6,6 @@ FILE holds the seconds by which the wall clock is ahead. It is read at every loo
 The monotonic clock goes on as it is, as on a real machine.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ It is for the code that gathers the inputs of a rule. Such tests take millisecon
 `make mutations` needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from functools import partial
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The style rules that ruff lacks. `make lint` runs this."""
 
-from __future__ import annotations
-
 import ast
 import gc
 import sys

@@ -1,7 +1,5 @@
 """Surveys of redundancy for tests."""
 
-from __future__ import annotations
-
 from dynamo.kernel.redundancy.rules.availability import (
     AvailabilityForecast,
     BucketGroup,

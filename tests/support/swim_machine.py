@@ -1,7 +1,5 @@
 """A single SWIM machine for tests, and short ways to write messages about other members."""
 
-from __future__ import annotations
-
 import random
 
 import msgspec

@@ -6,8 +6,6 @@ disk or an empty one, also at another address. After every call on a machine, th
 protocol are checked.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Iterable

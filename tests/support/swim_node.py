@@ -1,7 +1,5 @@
 """A node of `tests.support.swim_network`, and the invariants that its SWIM machine must keep."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Background tasks and a node that a test makes up, for the real runner."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -8,8 +8,6 @@ user and no systemd, so `systemctl` is a stand-in that runs the unit's command. 
 the real one.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 from contextlib import ExitStack

@@ -4,8 +4,6 @@ The watchdog of `faulthandler` needs neither the GIL nor a signal handler, so no
 pytest's own use of it has one limit for all tests, and omits the teardown of a failed test.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import os
 import threading

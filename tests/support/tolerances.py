@@ -1,7 +1,5 @@
 """Values of `tolerance`, and what `dynamo status` and the console say about them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

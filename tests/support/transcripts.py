@@ -5,8 +5,6 @@ In the output, `…` stands for any text. Which nodes do a request differs from 
 node may take the place of the printed one.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

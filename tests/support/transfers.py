@@ -1,7 +1,5 @@
 """Fill an in-memory cluster, and step through its ownership transfers and disk recoveries."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dynamo.kernel.model.record import EMPTY

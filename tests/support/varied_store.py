@@ -1,7 +1,5 @@
 """Fills a cluster with all kinds of buckets, files and rights, and asks what each key sees."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """A bucket with versioning in a cluster in one process."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dynamo.features.versioning.listing import VersionPage, list_file_versions

@@ -1,7 +1,5 @@
 """A cluster with S3 for tests that need a new bucket with versions each."""
 
-from __future__ import annotations
-
 import itertools
 
 from tests.support.s3 import Answer, S3Cluster

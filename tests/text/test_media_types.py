@@ -1,7 +1,5 @@
 """The media types that `dynamo cp` stores."""
 
-from __future__ import annotations
-
 from dynamo.text.media_types import guess_media_type
 
 

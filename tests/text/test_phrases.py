@@ -1,7 +1,5 @@
 """Numbers and lists as people say them."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.text.phrases import format_count, format_names, format_seconds, format_size

@@ -1,7 +1,5 @@
 """Where a duration deletes data, "m" must not be taken for minutes if it could mean months."""
 
-from __future__ import annotations
-
 import pytest
 from click.testing import CliRunner
 

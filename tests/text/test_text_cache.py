@@ -1,7 +1,5 @@
 """Caches of what clients' texts mean."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The moments that people type, and all that are printed anywhere."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from datetime import datetime, timedelta

@@ -1,7 +1,5 @@
 """Checks and builds a release: the sdist, the wheel, the chart and their checksums."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 

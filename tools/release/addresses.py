@@ -1,7 +1,5 @@
 """Writes addresses that only the publisher knows into a copy of the sources."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

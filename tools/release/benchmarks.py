@@ -1,7 +1,5 @@
 """Checks that the published figures are those of this release."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Builds and checks the sdist, the wheel and the chart."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

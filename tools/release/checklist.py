@@ -3,8 +3,6 @@
 Each check yields a message for each problem, with its remedy.
 """
 
-from __future__ import annotations
-
 import re
 import tomllib
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Reads the project's files and runs commands."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

@@ -3,8 +3,6 @@
 The workflow runs this without an installation, so it imports only the standard library.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import socket

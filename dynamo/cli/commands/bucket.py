@@ -1,7 +1,5 @@
 """The subcommands `dynamo bucket make`, `set`, `show`, `rm`, `undelete`, `purge` and `ls`."""
 
-from __future__ import annotations
-
 import json
 import secrets
 import shlex

@@ -1,7 +1,5 @@
 """The subcommands `dynamo bucket lock`, `policy`, `cors` and `access`."""
 
-from __future__ import annotations
-
 import json
 import re
 from typing import Any, BinaryIO

@@ -1,7 +1,5 @@
 """The subcommand `dynamo cat`."""
 
-from __future__ import annotations
-
 import click
 
 from dynamo.cli_support.local_target import download_to_sink, open_stream

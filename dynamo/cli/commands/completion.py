@@ -1,7 +1,5 @@
 """The subcommand `dynamo completion`."""
 
-from __future__ import annotations
-
 import click
 
 _END_OF_BASH = """\

@@ -1,7 +1,5 @@
 """The subcommand `dynamo cp`."""
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Any

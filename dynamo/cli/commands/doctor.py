@@ -1,7 +1,5 @@
 """The subcommand `dynamo doctor`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from email.utils import parsedate_to_datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """The subcommand `dynamo du`."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping

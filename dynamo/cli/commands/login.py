@@ -1,7 +1,5 @@
 """The subcommand `dynamo login`."""
 
-from __future__ import annotations
-
 import sys
 
 import click

@@ -1,7 +1,5 @@
 """The subcommands `dynamo ring plan`, `leave`, `remove` and `cancel`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from shlex import quote
 from typing import Any

@@ -1,7 +1,5 @@
 """The subcommand `dynamo ring replace`."""
 
-from __future__ import annotations
-
 from shlex import join
 from textwrap import fill
 from typing import Any

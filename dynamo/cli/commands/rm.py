@@ -1,7 +1,5 @@
 """The subcommand `dynamo rm`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

@@ -1,7 +1,5 @@
 """The subcommand `dynamo status`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from email.utils import parsedate_to_datetime

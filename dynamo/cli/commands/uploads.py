@@ -1,7 +1,5 @@
 """The subcommand `dynamo uploads`."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """The subcommand `dynamo wait`."""
 
-from __future__ import annotations
-
 import click
 
 from dynamo.cli.health import check_cluster

@@ -1,7 +1,5 @@
 """The subcommand `dynamo watch`."""
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Compares a source with its target, for `--skip-unchanged`. What cannot be compared differs."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator

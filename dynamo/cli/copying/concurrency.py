@@ -4,8 +4,6 @@ Nodes batch concurrent requests, so many small files at once cost less than a fe
 number follows TCP's congestion window: it grows with each success, and a retry halves it.
 """
 
-from __future__ import annotations
-
 import resource
 import threading
 from collections.abc import Callable, Iterable

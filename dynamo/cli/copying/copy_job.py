@@ -1,7 +1,5 @@
 """Copies files into the store, out of it, or within it."""
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack
 

@@ -7,8 +7,6 @@
 The size of the parts is guessed. A wrong guess gives another digest, so the file is copied.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable, Iterable

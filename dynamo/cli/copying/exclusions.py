@@ -3,8 +3,6 @@
 `patterns` has their grammar.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Callable, Iterable, Sequence

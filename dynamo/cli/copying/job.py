@@ -1,7 +1,5 @@
 """Runs a `Plan`: asks what has to be asked, then skips, transfers or only lists each file."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """Looks up many keys with few listings, and with two pages in memory."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Lists the local files that `dynamo cp` uploads."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Uploads a local path for `dynamo cp`, and tells the user about its parts."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import stat

@@ -1,7 +1,5 @@
 """Moves files. The node deletes each source, because it knows what it has copied."""
 
-from __future__ import annotations
-
 import shlex
 from contextlib import suppress
 from math import ceil

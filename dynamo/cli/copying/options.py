@@ -1,7 +1,5 @@
 """The options that `cp`, `mv` and `rm` share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

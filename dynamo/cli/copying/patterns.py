@@ -4,8 +4,6 @@
 that it may mean, and matches a path if any of its rules does.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

@@ -8,8 +8,6 @@ No target of a move may lie in a source. A suitable order would make one run saf
 could not tell a moved file from one that is still to be moved, and would move it over another.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Prints and counts the outcome of each file of `cp`, `mv` and `rm`."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Mapping

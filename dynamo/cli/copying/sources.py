@@ -1,7 +1,5 @@
 """The files that the arguments and patterns of `cp`, `mv` or `rm` select."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator, Sequence
 from typing import NamedTuple
 

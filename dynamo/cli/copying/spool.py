@@ -1,7 +1,5 @@
 """Lets a command look ahead in a listing of any length, without listing anything twice."""
 
-from __future__ import annotations
-
 import pickle
 from collections.abc import Iterable, Iterator
 from itertools import islice

@@ -1,7 +1,5 @@
 """Finds out which targets of `cp` or `mv` exist in the store, and with which content."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import cached_property
 from typing import Any

@@ -1,7 +1,5 @@
 """Deletes files and folders, the latter in batches."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy

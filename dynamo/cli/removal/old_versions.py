@@ -1,7 +1,5 @@
 """Deletes the old versions of a file or folder for good. The newest version of each file stays."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterator

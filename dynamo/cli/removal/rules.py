@@ -1,7 +1,5 @@
 """Decides which entries of a listing of versions `dynamo rm --old-versions` deletes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 from typing import Any

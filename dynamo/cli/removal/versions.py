@@ -1,7 +1,5 @@
 """Deletes one version, delete marker or sibling for good."""
 
-from __future__ import annotations
-
 import json
 import shlex
 from functools import partial

@@ -1,7 +1,5 @@
 """Runs a job of the Helm chart, in a pod that has the image and the settings of the new nodes."""
 
-from __future__ import annotations
-
 import os
 import ssl
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Runs `dynamo apply` in a job of the chart."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Sequence
 from contextlib import redirect_stderr

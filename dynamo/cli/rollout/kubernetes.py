@@ -1,7 +1,5 @@
 """A minimal Kubernetes API client for rolling upgrades."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import datetime

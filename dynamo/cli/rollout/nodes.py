@@ -1,7 +1,5 @@
 """Asks the nodes in the pods about themselves and their cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 
 import attrs

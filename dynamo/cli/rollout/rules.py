@@ -6,8 +6,6 @@ A running pod that does not answer may be rebuilding its store, and stays unless
 reports it as down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

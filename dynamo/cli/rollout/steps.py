@@ -1,7 +1,5 @@
 """The steps of an upgrade in Kubernetes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import click

@@ -1,7 +1,5 @@
 """The retries of a job, and the commands in its log."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

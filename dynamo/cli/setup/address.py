@@ -1,7 +1,5 @@
 """The address at which other machines reach this one."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 import struct

@@ -1,7 +1,5 @@
 """The subcommand `dynamo demo`."""
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """The subcommand `dynamo expand`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The subcommand `dynamo init`."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

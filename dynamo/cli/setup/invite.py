@@ -1,7 +1,5 @@
 """The subcommand `dynamo invite`."""
 
-from __future__ import annotations
-
 import os
 from shlex import quote
 

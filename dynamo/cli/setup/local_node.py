@@ -1,7 +1,5 @@
 """Finds and loads the local node's configuration for the setup subcommands."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """The programs `dynamo` and `twistd` of this installation, which need not be on the PATH."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

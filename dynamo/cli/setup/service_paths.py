@@ -1,7 +1,5 @@
 """The paths that a configuration makes the service use, and whether its user may use them."""
 
-from __future__ import annotations
-
 import os
 import socket
 import stat

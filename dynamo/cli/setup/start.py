@@ -1,7 +1,5 @@
 """The subcommand `dynamo start`."""
 
-from __future__ import annotations
-
 import os
 
 import click

@@ -1,7 +1,5 @@
 """The subcommand `dynamo unit`."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import sys

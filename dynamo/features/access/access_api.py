@@ -1,7 +1,5 @@
 """`/v1/access`: reports the client's identity, and node addresses for failover."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Literal

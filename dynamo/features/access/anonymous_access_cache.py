@@ -1,7 +1,5 @@
 """Remembers what clients without a key may do in each bucket, so that listing them is cheap."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

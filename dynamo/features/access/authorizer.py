@@ -1,7 +1,5 @@
 """Decides the operations of one client, from this node's keys and buckets and from stored files."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

@@ -1,7 +1,5 @@
 """`GET /v1/buckets/{bucket}/access`: who can use a bucket."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Literal
 

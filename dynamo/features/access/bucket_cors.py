@@ -1,7 +1,5 @@
 """Applies a bucket's CORS rules to HTTP requests, for both S3 and `/v1`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dynamo.errors import NoSuchBucket

@@ -10,8 +10,6 @@ Bearer and Basic transmit the secret, so they require TLS or a local client. Tem
 add their session token as `X-Amz-Security-Token`, or append it to the secret after a dot.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hmac

@@ -4,8 +4,6 @@
 `GuestWrites` knows who owns the files that a guest would replace.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Enforces the decisions on the operations of one request, and repeats them before a write."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from dynamo.features.access.authorizer import Authorizer

@@ -1,7 +1,5 @@
 """The authorization hook, which checks each request against its client's permissions."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Mapping
 from contextlib import suppress
 

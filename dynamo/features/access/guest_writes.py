@@ -1,7 +1,5 @@
 """Keeps a client that only a bucket's ACL lets write from replacing the files of other users."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from dynamo.errors import AccessDenied

@@ -1,7 +1,5 @@
 """Imports a MinIO access key, preserving local changes made since the last import."""
 
-from __future__ import annotations
-
 from shlex import quote
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Adds the old and new values of access keys and grants to a request's audit entry."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

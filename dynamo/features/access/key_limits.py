@@ -3,8 +3,6 @@
 A connection carries one request at a time, so the connection limit also bounds concurrency.
 """
 
-from __future__ import annotations
-
 from dynamo.errors import Overloaded
 from dynamo.http.request import Request
 from dynamo.runtime.byte_source import LARGE_READ

@@ -4,8 +4,6 @@ Keys and grants are bucket table entries (`dynamo.features.access.rules.entries`
 replicate like bucket changes and verification is local.
 """
 
-from __future__ import annotations
-
 import base64
 import copy
 import hashlib

@@ -1,7 +1,5 @@
 """REST routes for access keys, grants and the admin token."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import Annotated

@@ -1,7 +1,5 @@
 """The REST route that creates presigned URLs."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """Peer messages for delivering a new admin token (`dynamo.features.access.token_delivery`)."""
 
-from __future__ import annotations
-
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
 
 

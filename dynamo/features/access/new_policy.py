@@ -1,7 +1,5 @@
 """The checks of a bucket policy before it is stored, through S3 or REST."""
 
-from __future__ import annotations
-
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.entries import key_entry_name, key_id_of
 from dynamo.features.access.rules.policy_conditions import PolicyError

@@ -1,7 +1,5 @@
 """OpenAPI security schemes, and the schemes that each route accepts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

@@ -1,7 +1,5 @@
 """Extends the REST permission checks with object ownership, ACLs and tags."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import cast
 from urllib.parse import quote, urlencode

@@ -1,7 +1,5 @@
 """The admin API for setting, checking and importing identity policies."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress

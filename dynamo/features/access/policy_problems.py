@@ -1,7 +1,5 @@
 """Reports stored policies and grants that an operator should review, for `dynamo doctor`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain, islice

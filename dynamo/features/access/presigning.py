@@ -1,7 +1,5 @@
 """Signs a URL with the secret that a client has used, so that it ends when that secret does."""
 
-from __future__ import annotations
-
 from dynamo.features.access.credentials import Credentials, Principal
 from dynamo.features.access.rules.signature_v4 import presign_query
 from dynamo.http.query import Parameters

@@ -1,7 +1,5 @@
 """Keeps responses that needed credentials from shared caches and other origins."""
 
-from __future__ import annotations
-
 from dynamo.features.access.credentials import NOBODY, Principal
 from dynamo.features.access.rules.caching import varies_by_request
 from dynamo.features.access.rules.operation import AccessOperation

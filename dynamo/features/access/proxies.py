@@ -3,8 +3,6 @@
 `dynamo doctor` reports the proxies that a node has met since it started, if it may refuse them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import attrs

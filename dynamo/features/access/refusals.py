@@ -1,7 +1,5 @@
 """The errors for refused operations, which say what was refused and what would allow it."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from dynamo.errors import AccessDenied

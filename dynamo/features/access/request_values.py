@@ -3,8 +3,6 @@
 The arguments of S3 requests are parsed in `dynamo.features.s3.access.arguments`.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Mapping
 

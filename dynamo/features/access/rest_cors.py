@@ -5,8 +5,6 @@ cover only routes for files, and never a request with an Authorization header or
 credentials.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from urllib.parse import unquote

@@ -1,7 +1,5 @@
 """Builds the access control of a node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

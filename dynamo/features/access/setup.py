@@ -11,8 +11,6 @@ After joining, each node that requires access keys ensures that:
 Secrets are logged only if the log is private. Otherwise their file paths are logged.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from shlex import quote
 from typing import Any

@@ -4,8 +4,6 @@ The cluster stores only a digest of the token. A member that misses the delivery
 update its file, and deletes it instead (`dynamo.features.access.setup`).
 """
 
-from __future__ import annotations
-
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.features.access.messages import TokenDelivery

@@ -1,7 +1,5 @@
 """`/v1/apply`: what `dynamo apply` cannot learn from the buckets and keys that a file names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import attrs

@@ -1,7 +1,5 @@
 """Reads the state of what a declaration names, and sends the steps of a plan."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

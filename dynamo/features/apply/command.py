@@ -1,7 +1,5 @@
 """The subcommand `dynamo apply`."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

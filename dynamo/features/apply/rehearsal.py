@@ -1,7 +1,5 @@
 """Takes the steps of a plan on a copy of the bucket table, with the checks of the real requests."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress

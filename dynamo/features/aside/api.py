@@ -1,7 +1,5 @@
 """The routes below `/v1/aside`."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated
 
@@ -30,7 +28,7 @@ from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.kernel.wire.message import PeerRequest, Reply
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.ops.cluster.roster import require_running
 from dynamo.rest.anonymous_access import AnonymousAccess
 from dynamo.rest.json_body import read_json
@@ -227,7 +225,9 @@ class AsideApi:
             require_running(view, name)
         return name
 
-    async def _call_member(self, member: str | None, op: PeerRequest[Reply]) -> Reply:
+    async def _call_member[Reply: PeerReply](
+        self, member: str | None, op: PeerRequest[Reply]
+    ) -> Reply:
         name = self._require_member(member)
         try:
             return await self.kernel.cluster.view.replica(name).call(op)

@@ -1,7 +1,5 @@
 """The `dynamo aside` subcommands."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections import Counter

@@ -6,8 +6,6 @@ the owners has acknowledged the version, and a read of all owners has returned i
 miss a tombstone that one owner alone has, and that would then delete the version everywhere.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal
 

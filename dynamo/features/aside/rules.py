@@ -1,7 +1,5 @@
 """Decides whether a set-aside version may return, and where it is ordered."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 import msgspec

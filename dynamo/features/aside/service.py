@@ -1,7 +1,5 @@
 """Lists, reads, discards and reports the set-aside files of this member."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

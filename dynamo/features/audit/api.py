@@ -1,7 +1,5 @@
 """`GET /v1/audit`: searches the audit logs of all nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Literal

@@ -1,7 +1,5 @@
 """The subcommand `dynamo audit`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping
 from operator import itemgetter

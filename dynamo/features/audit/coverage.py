@@ -4,8 +4,6 @@ Each fact is an empty file beside the segments, so it shares their fate, and fit
 Its name has the event, a sequence number and, for another host, that host's name.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from urllib.parse import quote, unquote

@@ -1,7 +1,5 @@
 """Keeps the markers of `dynamo.features.audit.coverage` up to date with what the kernel knows."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Reads the filters of a search as people type or paste them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

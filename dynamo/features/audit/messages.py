@@ -1,7 +1,5 @@
 """Peer messages for searching a member's audit log."""
 
-from __future__ import annotations
-
 from dynamo.features.audit.coverage import LogCoverage
 from dynamo.features.audit.rules import AuditEntry, AuditQuery, Kind
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest

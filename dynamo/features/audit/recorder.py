@@ -4,8 +4,6 @@ Requests never wait for the log, so a full or stalled disk does not block client
 buffered entries.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Builds audit entries from HTTP requests."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from urllib.parse import unquote

@@ -1,7 +1,5 @@
 """Audit entries, queries and result merging."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Literal
 

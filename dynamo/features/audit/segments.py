@@ -7,8 +7,6 @@ The primary process reads all segments, so they outlive their writer and its dis
 Methods block and raise `OSError`. One thread may write while others search.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

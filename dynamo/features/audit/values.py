@@ -1,7 +1,5 @@
 """Limits the size of the values in an entry, so that a few changes cannot fill the log."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

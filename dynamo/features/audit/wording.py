@@ -1,7 +1,5 @@
 """The words for an entry in its JSON form. The command and the console show the same ones."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

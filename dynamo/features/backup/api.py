@@ -1,7 +1,5 @@
 """The routes that `dynamo backup` calls (`dynamo.features.backup.rules.protocol`)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial

@@ -4,8 +4,6 @@ Configuration is copied verbatim, except for bucket ids and feed positions, so n
 code here.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from contextlib import suppress

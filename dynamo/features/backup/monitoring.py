@@ -1,7 +1,5 @@
 """Records the last complete backup in the bucket table, which every node stores."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import attrs

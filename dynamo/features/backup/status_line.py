@@ -1,7 +1,5 @@
 """The line about backups in `dynamo status`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

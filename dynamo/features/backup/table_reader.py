@@ -1,7 +1,5 @@
 """Reads the bucket table for a backup, from one snapshot and without blocking the reactor."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """Tells from the secrets of their keys that two stores were configured separately."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import attrs

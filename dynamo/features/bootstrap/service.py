@@ -5,8 +5,6 @@ change: a revoked key stays revoked, and a rotated one keeps its secret. A forme
 reported but not revoked, because clients or the configuration of another node may still use it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from shlex import quote

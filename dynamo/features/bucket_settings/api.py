@@ -3,8 +3,6 @@
 Each setting requires the same permission as its S3 operation.
 """
 
-from __future__ import annotations
-
 import attrs
 from msgspec import UNSET
 

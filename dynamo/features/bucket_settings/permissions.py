@@ -1,7 +1,5 @@
 """Decides who may read and change each field of `/v1/buckets/{bucket}/settings`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dynamo.errors import AccessDenied, BadRequest

@@ -4,8 +4,6 @@ The kernel's usage totals can be a few seconds old, so a bucket may slightly exc
 write is refused on an estimate: a scan must confirm it, or else the lower bound of the size counts.
 """
 
-from __future__ import annotations
-
 from dynamo.errors import CallersFault
 from dynamo.features.bucket_settings.usage import BucketUsageMeter
 from dynamo.kernel.coordinator.extension_points import CurrentFileReader

@@ -1,7 +1,5 @@
 """Applies the rules for settings, and the checks that depend on the cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import attrs

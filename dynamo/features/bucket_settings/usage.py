@@ -1,7 +1,5 @@
 """Measures a bucket's size with a scan, for when the members' counters give only an estimate."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import attrs

@@ -7,8 +7,6 @@ LMDB's own compacting copy needs one snapshot throughout, cannot be throttled or
 leaves half-empty pages as they are.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 from dynamo.errors import Corrupt

@@ -1,7 +1,5 @@
 """Tells the operator of unused space in the database, and what to do if it cannot be freed."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from pathlib import Path

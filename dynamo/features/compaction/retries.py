@@ -1,7 +1,5 @@
 """When an attempt that has failed or given way is repeated. Times are on a monotonic clock."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 import attrs

@@ -7,8 +7,6 @@ free pages, and a day must have passed since the last compaction.
 Only a compaction that ends a shortage may take the space of uploads. Any other gives way to them.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from math import inf
 

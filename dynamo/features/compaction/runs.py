@@ -1,7 +1,5 @@
 """One copy of the store and its swap, at the pace and on the terms of its route."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The background task that measures the store, and compacts it when that is due."""
 
-from __future__ import annotations
-
 from math import inf
 from random import Random
 

@@ -5,8 +5,6 @@ at once, at least one sees the other. No data depends on this, so a member that 
 whose compaction does not end, is ignored.
 """
 
-from __future__ import annotations
-
 import attrs
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.internet.interfaces import IReactorTime

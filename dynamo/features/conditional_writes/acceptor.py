@@ -7,8 +7,6 @@ keys, so promises rarely wait for the disk and are never broken.
 An owner that may have lost Paxos state or records does not vote (see `take_over`).
 """
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.errors import Corrupt, NoSuchBucket, NotReady

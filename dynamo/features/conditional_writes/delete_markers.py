@@ -1,7 +1,5 @@
 """Hides one version behind a delete marker that no later write can end up behind."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """Per-file locks, allocated only while they are held."""
 
-from __future__ import annotations
-
 from collections import deque
 from functools import partial
 

@@ -1,7 +1,5 @@
 """One Paxos round for a file: prepare, accept and commit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

@@ -4,8 +4,6 @@ An empty round completes or supersedes each one, so that it cannot take effect h
 chunks and tombstones forever.
 """
 
-from __future__ import annotations
-
 from itertools import islice
 from random import Random
 

@@ -7,8 +7,6 @@ All sources first promise one ballot for all files, above any earlier promise. A
 no longer help to choose a proposal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

@@ -6,8 +6,6 @@ proposes the result. A node runs one round at a time per file. See
 docs/internals/features/conditional-writes.md for why this is linearizable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 
 import attrs

@@ -1,7 +1,5 @@
 """Serves the web console from `static/`, with scripts bundled and all files compressed."""
 
-from __future__ import annotations
-
 import gzip
 from collections.abc import Iterable, Mapping
 from functools import cache

@@ -5,8 +5,6 @@ lacks. Only the console's forms of `import` and `export` are recognized, at the 
 Circular imports are not supported.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

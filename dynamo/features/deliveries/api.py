@@ -1,7 +1,5 @@
 """REST routes and metrics for the status, lag and failures of webhooks and mirrors."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 import attrs

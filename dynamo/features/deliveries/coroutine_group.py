@@ -1,7 +1,5 @@
 """Background coroutines that can be cancelled together."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from typing import Any
 

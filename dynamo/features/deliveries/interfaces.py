@@ -1,7 +1,5 @@
 """The interfaces that webhooks and mirrors implement for delivery workers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 

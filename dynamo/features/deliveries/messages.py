@@ -1,7 +1,5 @@
 """Peer messages that query the status of a member's webhook and mirror workers."""
 
-from __future__ import annotations
-
 from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
 

@@ -5,8 +5,6 @@ the feed position, and its body any failed changes. A stale checkpoint only caus
 last-write-wins suffices and workers need no lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

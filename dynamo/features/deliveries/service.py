@@ -5,8 +5,6 @@ runs it. A brief disagreement only causes duplicates. Members poll those ranked 
 missing targets and failures. No timer runs while the cluster has no deliveries.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Fetches the status of deliveries for the commands."""
 
-from __future__ import annotations
-
 from dynamo.client.node_client import NodeClient, quote_segment
 from dynamo.features.deliveries.status_table import Json
 

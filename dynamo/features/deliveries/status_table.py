@@ -1,7 +1,5 @@
 """Prints the response of `GET /v1/deliveries` as a table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reads a bucket's change feed, sends the changes to a target, and checkpoints its progress."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager

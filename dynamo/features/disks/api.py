@@ -1,7 +1,5 @@
 """REST routes that change and salvage a node's disks. `GET /v1/cluster` lists the disks."""
 
-from __future__ import annotations
-
 import attrs
 import msgspec
 

@@ -1,7 +1,5 @@
 """Blocking I/O for disk labels and the node's disk list."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

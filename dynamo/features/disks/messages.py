@@ -1,7 +1,5 @@
 """The peer messages of disk salvage."""
 
-from __future__ import annotations
-
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.wire.message import PeerRequest
 from dynamo.kernel.wire.peer_messages import CHUNK_LISTS, ChunksReply

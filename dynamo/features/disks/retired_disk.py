@@ -4,8 +4,6 @@ Chunks are verified by digest, and rows by checksum. The database is parsed with
 corruption cannot crash the node.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Generator, Iterator

@@ -4,8 +4,6 @@ Every second it rereads the disk list and probes each disk in a separate thread,
 changes, failures and recoveries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path

@@ -7,8 +7,6 @@ Records are never imported, so deleted or overwritten files cannot return. Files
 disk are reported by name.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -51,7 +49,7 @@ from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.replica.transfer import other_members
 from dynamo.kernel.storage.records import fragment_rows
 from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
-from dynamo.kernel.wire.message import AnyRequest, PeerRequest, Reply
+from dynamo.kernel.wire.message import AnyRequest, PeerReply, PeerRequest
 from dynamo.kernel.wire.peer_messages import ChunksDiscard, ChunksReply
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.outcomes import gather_in_batches, gather_results
@@ -341,7 +339,9 @@ class _SalvageRun:
             )
             return result
 
-    async def _call_member(self, member: Replica, op: PeerRequest[Reply]) -> Reply:
+    async def _call_member[Reply: PeerReply](
+        self, member: Replica, op: PeerRequest[Reply]
+    ) -> Reply:
         if not self.kernel.cluster.view.is_healthy(member.name):
             raise NotReady(
                 f"{member.name} is down. Start it, or remove it if it is permanently lost."

@@ -1,7 +1,5 @@
 """Runs `dynamo disk salvage`: shows the node's progress, and reports the result."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any

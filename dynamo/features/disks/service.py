@@ -4,8 +4,6 @@ Any process can write the list. The supervisor reads it, and the primary process
 matching ring change.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping

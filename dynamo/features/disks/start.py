@@ -4,8 +4,6 @@ The setting never removes a disk. An empty directory is added only if it has nev
 cannot be the mount point of an unmounted one.
 """
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Iterable
 from concurrent.futures import Future, wait

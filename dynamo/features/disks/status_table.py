@@ -1,7 +1,5 @@
 """The table of disks in `dynamo disk list` and `dynamo status`."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 One is enough, but keys created concurrently are all kept, because each may already protect data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 

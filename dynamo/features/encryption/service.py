@@ -3,8 +3,6 @@
 Names, sizes, checksums and headers are not encrypted.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Sequence
 from typing import Final, Literal

@@ -1,7 +1,5 @@
 """REST routes for a bucket's erasure coding scheme, its space savings and fragment locations."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Annotated, Literal
 

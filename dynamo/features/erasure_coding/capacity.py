@@ -5,8 +5,6 @@ or placement. The old data is freed only when all holders have their new fragmen
 needs working space even if it saves space in the end.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from functools import partial

@@ -3,8 +3,6 @@
 A checkpoint is valid only for the very next process. After a crash, the tasks scan instead.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import suppress
 

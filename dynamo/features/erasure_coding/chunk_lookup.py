@@ -1,7 +1,5 @@
 """Answers peers' queries for the chunks and fragments that this member stores of a key."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Erasure coding options and output shared by several subcommands."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 Each owner frees its own replica after all holders have confirmed their fragments.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from functools import partial

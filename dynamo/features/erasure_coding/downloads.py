@@ -1,7 +1,5 @@
 """Chunk sources for downloads and server-side copies from erasure-coded buckets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 

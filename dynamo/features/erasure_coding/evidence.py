@@ -4,8 +4,6 @@ That no member has a record proves nothing, because it may be on a volume that i
 fragment names the versions for which it was stored, and is freed once each is known to be deleted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import reduce
 

@@ -1,7 +1,5 @@
 """Collects the erasure coding inputs for ring change plans and capacity forecasts."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ A build advances only while a peer requests it, so the peer's throttling applies
 chunks are pinned like an upload's until the fragment row is committed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from math import inf

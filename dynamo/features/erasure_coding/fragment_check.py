@@ -4,8 +4,6 @@ An owner's flag `coded` shows only that the fragments once existed. After the re
 members, a fallback replica may be all that is left. So the holders read their fragments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence, Set
 from contextlib import suppress
 

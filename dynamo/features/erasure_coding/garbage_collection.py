@@ -14,8 +14,6 @@ move to a new bucket of the same name (`dynamo.kernel.repair.isolated_files`).
 The fragments of a set-aside file stay until it is restored or discarded, even in a deleted bucket.
 """
 
-from __future__ import annotations
-
 from collections.abc import MutableMapping
 from functools import partial
 from itertools import islice

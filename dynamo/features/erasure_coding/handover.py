@@ -1,7 +1,5 @@
 """Has the planned holders verify their fragments, for `HandoverGate.release_encoded`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

@@ -4,8 +4,6 @@ Peers free their replicas after a confirmation. It therefore guarantees that the
 that both sides use the same placement parameters, and that no earlier purge can delete the row.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 import attrs

@@ -1,8 +1,6 @@
 """The caller's side of `KeepFragments`: collects the holders' confirmations for a batch of
 files."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Hashable, Sequence, Set
 from typing import Literal, NamedTuple
 

@@ -5,8 +5,6 @@ and nothing could be freed. So the holders build in the order of their names, as
 a fixed order. This frees nothing by itself: that still takes a yes to `KeepFragments` from each.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

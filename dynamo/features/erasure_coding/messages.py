@@ -1,7 +1,5 @@
 """The peer messages of erasure coding."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -5,8 +5,6 @@ their checkpoint. The owners' scans add the dots (`repair`), which a holder asks
 finds a fragment without any (`rebalance`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from dynamo.features.erasure_coding.evidence import adopt_evidence, read_dots

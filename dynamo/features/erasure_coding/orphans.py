@@ -4,8 +4,6 @@ Each purge leader keeps those of its keys in memory, and finds them again after 
 That needs all members, so it also stores which of them have the fragments, for the data-loss check.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from hashlib import blake2b
 from heapq import nsmallest

@@ -1,7 +1,5 @@
 """The routes below `/v1/orphans`."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated
 
@@ -17,7 +15,7 @@ from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.repair.purge_rounds import PurgeRounds
-from dynamo.kernel.wire.message import PeerRequest, Reply
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.ops.cluster.roster import MEMBERS_TOO_OLD, require_upgraded
 from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
@@ -84,7 +82,7 @@ class OrphansApi:
         replies = await self._query_members(DiscardOrphans(tuple(map(_require_id, body.ids))))
         return json_response(_OrphansAccepted(sum(len(reply.yes) for reply in replies)))
 
-    async def _query_members(self, op: PeerRequest[Reply]) -> list[Reply]:
+    async def _query_members[Reply: PeerReply](self, op: PeerRequest[Reply]) -> list[Reply]:
         view = self.rounds.view
         if not view.joined:
             raise NotReady("This node has not joined its cluster yet. Use another one.")

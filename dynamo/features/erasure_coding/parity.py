@@ -3,8 +3,6 @@
 Where pyeclib has no wheel, `dynamo.features.erasure_coding.rules.parity` computes the same bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import cache
 from typing import Any

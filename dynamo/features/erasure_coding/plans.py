@@ -1,7 +1,5 @@
 """Tracks the erasure-coded buckets and their current fragment placement."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import attrs

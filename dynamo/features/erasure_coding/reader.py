@@ -5,8 +5,6 @@ and always verified against its digest. The reader queries members instead of re
 placement, so it also finds fragments of earlier schemes and rings.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -5,8 +5,6 @@
 - Each fragment is reported to its key's primary owner for garbage collection.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import partial

@@ -5,8 +5,6 @@ thereby learns which fragments it lacks, and reconstructs them from the others. 
 without dots learns its versions.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 import attrs

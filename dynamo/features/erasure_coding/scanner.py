@@ -5,8 +5,6 @@ placement or a store epoch changes, and twice a day. Work that needs a down memb
 the membership changes, so a restart causes no scan.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from itertools import islice
 from math import inf

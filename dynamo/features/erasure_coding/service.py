@@ -1,7 +1,5 @@
 """Assembles the erasure coding feature and registers it with the kernel."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dynamo.features.erasure_coding import evidence, messages

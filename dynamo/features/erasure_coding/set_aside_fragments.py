@@ -1,7 +1,5 @@
 """Tells garbage collection which fragments set-aside files no longer need."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import islice

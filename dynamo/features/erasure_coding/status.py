@@ -1,7 +1,5 @@
 """Erasure coding status for operators: bucket totals, fragment locations, problems and metrics."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 

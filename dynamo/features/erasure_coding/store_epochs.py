@@ -1,7 +1,5 @@
 """Distinguishes a member that merely restarted from one that may have lost fragments."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

@@ -5,8 +5,6 @@ bandwidth. The holder therefore delegates each stripe to a member that stores on
 computes locally only if that fails.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Sums up the members' erasure coding reports for each bucket."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import attrs

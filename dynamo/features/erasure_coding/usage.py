@@ -4,8 +4,6 @@ A measurement reads the fragment rows, then the sizes of a sample of chunk files
 measured in the background, and the previous result is served meanwhile.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import islice
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The in-memory queue of an erasure coding task."""
 
-from __future__ import annotations
-
 from collections import Counter
 from heapq import heapify, heappop, heappush
 from itertools import count

@@ -1,7 +1,5 @@
 """The REST route for a bucket's change feed."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import attrs

@@ -5,8 +5,6 @@ reads never go back in time. If replicas agree, one request per member covers ma
 the file gets a read repair and a linearizable read.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence, Set
 

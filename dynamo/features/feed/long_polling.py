@@ -1,7 +1,5 @@
 """Wakes long-polling consumers when a bucket changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -5,8 +5,6 @@ owners return the current state (`file_lookup`). Nodes keep no per-consumer stat
 docs/internals/features/feed.md for the correctness argument.
 """
 
-from __future__ import annotations
-
 import attrs
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater

@@ -1,7 +1,5 @@
 """Writes this member's change logs, and serves them to peers."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Retention of change log entries, and of the tombstones that feed consumers need."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.features.feed.rules.replica_states import is_deleted_since

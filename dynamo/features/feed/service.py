@@ -1,7 +1,5 @@
 """Constructs a node's change feed components."""
 
-from __future__ import annotations
-
 from dynamo.features.feed.long_polling import LongPollRegistry
 from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.responder import FeedResponder

@@ -1,7 +1,5 @@
 """Finds and authorizes the source of a copy under `/v1`, and describes the new file."""
 
-from __future__ import annotations
-
 import re
 
 import attrs

@@ -1,7 +1,5 @@
 """The `/v1` routes that copy and move a file within the store."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import attrs

@@ -21,8 +21,6 @@ not allowed to replace such a write, because it cannot tell a failed one from on
 needs a strict bucket: elsewhere an acknowledged delete that the move missed would erase the copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

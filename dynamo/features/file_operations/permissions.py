@@ -1,7 +1,5 @@
 """Prepares the permission check of a write that depends on more than its path."""
 
-from __future__ import annotations
-
 from dynamo.features.access.permissions import RequestAccess, access_of
 from dynamo.features.access.request_values import read_rest_arguments
 from dynamo.http.request import Request

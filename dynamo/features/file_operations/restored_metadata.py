@@ -1,7 +1,5 @@
 """Copies tags, locks and the ACL to a restored version, and warns about those it cannot copy."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import attrs

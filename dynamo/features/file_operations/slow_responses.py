@@ -1,7 +1,5 @@
 """The responses of operations whose duration grows with the size of a file."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 

@@ -5,8 +5,6 @@ quorum and quota. So the stream begins as a PUT. If it exceeds the limit of one 
 become the first part of an upload. They need not move, because parts lie with their file.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

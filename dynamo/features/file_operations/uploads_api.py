@@ -1,7 +1,5 @@
 """The `/v1` routes for multipart uploads. They are the same uploads as those of S3."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 

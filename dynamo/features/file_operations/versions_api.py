@@ -1,7 +1,5 @@
 """The `/v1` route that permanently deletes a version or a sibling."""
 
-from __future__ import annotations
-
 import re
 
 import attrs

@@ -1,7 +1,5 @@
 """Caches an issuer's signing keys and endpoints. They are fetched only when a login needs them."""
 
-from __future__ import annotations
-
 from math import inf
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """The requests that a node sends to an issuer: discovery, signing keys and the code exchange."""
 
-from __future__ import annotations
-
 import base64
 from contextlib import suppress
 from typing import Any, cast

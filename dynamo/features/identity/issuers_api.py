@@ -1,7 +1,5 @@
 """Admin-only REST routes for OpenID Connect issuers and trust rules."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated
 

@@ -7,8 +7,6 @@ A logout has two entries. That of the issuer outlasts a change of its settings, 
 provider outlasts the removal of the issuer.
 """
 
-from __future__ import annotations
-
 import hashlib
 from contextlib import suppress
 

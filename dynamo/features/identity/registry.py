@@ -1,7 +1,5 @@
 """Stores issuers and trust rules in the bucket table, which all members replicate."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from contextlib import suppress

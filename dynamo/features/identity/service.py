@@ -1,7 +1,5 @@
 """Builds temporary credentials and single sign-on for a node."""
 
-from __future__ import annotations
-
 from dynamo.features.access.service import AccessControl
 from dynamo.features.deliveries.http_client.client import HttpClientFactory
 from dynamo.features.identity.issuer_client import IssuerClient

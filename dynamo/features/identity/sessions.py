@@ -1,7 +1,5 @@
 """Issues and verifies temporary credentials, without storing them or contacting another node."""
 
-from __future__ import annotations
-
 import base64
 import hmac
 

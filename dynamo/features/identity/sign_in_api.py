@@ -3,8 +3,6 @@
 The browser keeps the state and the code verifier, so each step can reach a different node.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections import Counter

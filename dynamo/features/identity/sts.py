@@ -1,7 +1,5 @@
 """The actions of the AWS Security Token Service (STS), served at the root of the S3 port."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Completes the claims of an ID token with those of the issuer's UserInfo endpoint."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.errors import AccessDenied

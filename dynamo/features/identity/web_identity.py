@@ -1,7 +1,5 @@
 """Verifies identity tokens, and decides by the trust rules as which access key they may act."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import attrs

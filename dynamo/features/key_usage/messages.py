@@ -1,7 +1,5 @@
 """Peer messages for reading a member's record of the keys in use."""
 
-from __future__ import annotations
-
 from dynamo.features.key_usage.rules import KeyUseRecord
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
 

@@ -12,8 +12,6 @@ Requests change only memory, so a record may lack uses. Each such *gap* restarts
 - a key arrives from a backup, which does not say when it was used.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import msgspec

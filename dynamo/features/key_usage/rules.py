@@ -1,7 +1,5 @@
 """A member's record of the keys in use, and what the records of all members prove."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Collects the members' records of the keys in use, and describes the last use of each key."""
 
-from __future__ import annotations
-
 import attrs
 import msgspec
 

@@ -1,7 +1,5 @@
 """Lifecycle rules in AWS's two forms: the XML of the S3 API, and the JSON of its SDKs and CLI."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The progress of each bucket's lifecycle scan, stored so that a restart does not repeat it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from hashlib import blake2b
 from typing import NamedTuple

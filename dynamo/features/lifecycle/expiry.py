@@ -11,8 +11,6 @@ The process may be paused at any time, so each change follows a recent read of t
 versions that justify it. For a noncurrent version, these are only a few of its successors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import attrs

@@ -3,8 +3,6 @@
 See `dynamo.kernel.storage.records.retained_parts`.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from dynamo.errors import DynamoError

@@ -3,8 +3,6 @@
 `old_versions` is one rule among others, and the earliest expiry wins.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 

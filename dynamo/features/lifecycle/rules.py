@@ -3,8 +3,6 @@
 The semantics follow "Managing the lifecycle of objects" in the AWS documentation.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from typing import Literal

@@ -1,7 +1,5 @@
 """The S3 operations on `?lifecycle`, and the expiration response headers."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 from dynamo.features.lifecycle.aws_format import read_rules, rule_element

@@ -3,8 +3,6 @@
 Rules that `expiry` and `old_versions` cannot express are preserved and listed as `other_rules`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from itertools import count

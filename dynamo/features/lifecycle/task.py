@@ -12,8 +12,6 @@ On one day in `ABANDONED_DAYS` it reads all records, because a restore can leave
 upload that is not in that list.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable
 from functools import partial

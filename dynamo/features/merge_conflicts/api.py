@@ -1,7 +1,5 @@
 """The routes `/v1/cluster/merge` and `/v1/merge-conflicts/{bucket}`."""
 
-from __future__ import annotations
-
 import attrs
 import msgspec
 

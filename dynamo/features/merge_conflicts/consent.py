@@ -1,7 +1,5 @@
 """Merges a store that collides with this one, on an operator's word. It needs no majority."""
 
-from __future__ import annotations
-
 from itertools import islice, permutations
 
 import attrs

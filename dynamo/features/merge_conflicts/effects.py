@@ -1,7 +1,5 @@
 """Describes what an operator's consent to a merge replaces, before anything is stored."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dynamo.features.access.rules.entries import key_id_of, parse_grant_entry_name

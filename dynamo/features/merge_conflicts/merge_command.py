@@ -1,7 +1,5 @@
 """The subcommand `dynamo merge`."""
 
-from __future__ import annotations
-
 from shlex import join
 
 import click

@@ -1,7 +1,5 @@
 """Describes a merge conflict, and derives the settings that settle it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from shlex import quote
 from typing import Literal, get_args

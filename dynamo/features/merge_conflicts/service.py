@@ -1,7 +1,5 @@
 """Applies the operator's choice to a bucket with a merge conflict."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice, takewhile

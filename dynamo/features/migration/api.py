@@ -1,7 +1,5 @@
 """The routes that `dynamo migrate` calls (`dynamo.features.migration.rules.protocol`)."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import attrs

@@ -4,8 +4,6 @@ A bucket is migrating while it has the entry `MIGRATION_RUN`. A finish also leav
 the bucket's name, which prevents another migration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING

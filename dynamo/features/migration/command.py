@@ -1,7 +1,5 @@
 """The command `dynamo migrate`."""
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

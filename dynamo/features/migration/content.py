@@ -1,7 +1,5 @@
 """Reads the content that follows a request, and encrypts it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

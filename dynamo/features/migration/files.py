@@ -4,8 +4,6 @@ It touches only versions with `ORIGIN_META`. Governance retention and legal hold
 but compliance retention binds the migration too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from functools import partial
 

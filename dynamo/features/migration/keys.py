@@ -1,7 +1,5 @@
 """Compares an access key of the source with the cluster's key of the same id."""
 
-from __future__ import annotations
-
 from dynamo.features.access.keys import AccessKeyManager
 from dynamo.features.access.rules.entries import key_entry_name
 from dynamo.features.migration.rules.protocol import KeyComparison, KeyToCompare, digest_secret

@@ -1,7 +1,5 @@
 """Reports the unfinished migrations."""
 
-from __future__ import annotations
-
 import shlex
 from collections import defaultdict
 from collections.abc import Iterator

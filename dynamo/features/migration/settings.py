@@ -1,7 +1,5 @@
 """Converts the source's bucket settings with the parsers of the S3 port, which are slow to load."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from itertools import count
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """What `dynamo migrate` asks before a run, and says after it."""
 
-from __future__ import annotations
-
 import shlex
 from collections import Counter
 from typing import Any

@@ -3,8 +3,6 @@
 Every attempt has a new upload with its own content key, so no segment of another is ever reused.
 """
 
-from __future__ import annotations
-
 import attrs
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """REST routes for mirrors. Replication lag is reported by `/v1/deliveries`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Literal
 

@@ -1,7 +1,5 @@
 """Imports files from a mirror's target that the source has lost or never had."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """Classifies the differences between a source file and its copy on the target."""
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 from dynamo.errors import DynamoError

@@ -5,8 +5,6 @@ S3 requests stored while only the target was versioned, and *aliases*. An alias 
 under an id of its own, because the target's `null` is an earlier one that must stay.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

@@ -1,7 +1,5 @@
 """Merges the listings of a mirror's source and target, page by page."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import NamedTuple
 

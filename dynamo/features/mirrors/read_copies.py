@@ -1,7 +1,5 @@
 """Reads the metadata and content of files on a mirror's target."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress

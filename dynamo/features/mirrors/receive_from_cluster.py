@@ -1,7 +1,5 @@
 """The receiving side of native cluster-to-cluster replication (see `rules.offers`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from hashlib import blake2b
 

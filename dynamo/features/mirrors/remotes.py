@@ -1,7 +1,5 @@
 """Stores remotes (replication endpoints) in the bucket table, which all members replicate."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import attrs

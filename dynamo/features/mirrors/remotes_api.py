@@ -1,7 +1,5 @@
 """Admin-only REST routes for remotes, the S3 endpoints that mirrors may replicate to."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """Detects the capabilities of a mirror's target, and replicates natively or over plain S3."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 

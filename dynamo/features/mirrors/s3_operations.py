@@ -4,8 +4,6 @@ A rule's destination is `arn:dynamo:s3::REMOTE:BUCKET`. AWS's `arn:aws:s3:::BUCK
 `Account` names the remote, or if only one remote is available.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from xml.etree.ElementTree import Element

@@ -1,7 +1,5 @@
 """Replicates a mirror's changes and compares its listings. `rules.audit` keeps the state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Provides the mirrors of all buckets to the delivery workers and the APIs."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
 from typing import ClassVar

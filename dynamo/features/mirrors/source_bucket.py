@@ -1,7 +1,5 @@
 """Reads the versions and content of files in a mirror's source bucket."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from typing import Literal

@@ -5,8 +5,6 @@ which makes it detectable. They are keyed by target and outlive the mirror, so a
 recognizes its earlier copies.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 import attrs

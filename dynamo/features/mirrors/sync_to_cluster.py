@@ -8,8 +8,6 @@ Audits and comparisons stop after step 2. Before step 1, `null_history` sets asi
 that a versioned target keeps as history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Sequence
 from contextlib import aclosing
 from functools import partial

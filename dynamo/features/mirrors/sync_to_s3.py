@@ -5,8 +5,6 @@ this, the mirror inspects the target before reading the source, writes condition
 rereads the source.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Sequence
 

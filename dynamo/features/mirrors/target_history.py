@@ -1,7 +1,5 @@
 """Lists the versions of a file on a mirror's target, and identifies their originals."""
 
-from __future__ import annotations
-
 import re
 
 import attrs

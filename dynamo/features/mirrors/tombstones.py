@@ -1,7 +1,5 @@
 """Retains the tombstones of replicated deletes, so that a delayed write cannot undo them."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.config.schema import KEEP_S

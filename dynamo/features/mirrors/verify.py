@@ -5,8 +5,6 @@ file before the second deletes the old one. If the source cannot read a file, th
 nothing either.
 """
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 import attrs

@@ -4,8 +4,6 @@ A change shows only the current version of its file, so an upload can stand for 
 The file's tombstones tell, and are read before they can expire.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """The supervisor's handle on one worker process."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

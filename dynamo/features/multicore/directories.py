@@ -4,8 +4,6 @@ A directory is deleted only when other members have all its data. It may be a mo
 contents are deleted first.
 """
 
-from __future__ import annotations
-
 import shutil
 from contextlib import suppress
 from itertools import count

@@ -5,8 +5,6 @@ it would return 404 for its files, although its disk may just be unmounted or ha
 process therefore lists the others in a marker file, which is checked before a store is created.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Merges the health problems of all processes of a host."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import inf
 

@@ -3,8 +3,6 @@
 Workers write JSON lines to a pipe, and the supervisor emits them in its own format and destination.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from datetime import datetime

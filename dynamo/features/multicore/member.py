@@ -1,7 +1,5 @@
 """Runs a node in a worker process, under the supervisor's control."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Peer messages that relay admin requests between the processes of a host (see `processes`)."""
 
-from __future__ import annotations
-
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
 
 

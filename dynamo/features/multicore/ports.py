@@ -4,8 +4,6 @@ A *lane* is one `SO_REUSEPORT` socket per client port. Linux balances connection
 Every worker inherits all lanes, so the supervisor can reassign one without losing its accept queue.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any

@@ -4,8 +4,6 @@ Whichever process receives an admin request queries the others on demand over th
 and merges the responses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from math import inf
 

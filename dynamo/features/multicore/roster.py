@@ -1,7 +1,5 @@
 """The processes that a supervisor runs, and their directories."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from pathlib import Path
 

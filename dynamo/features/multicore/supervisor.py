@@ -4,8 +4,6 @@ The supervisor serves no requests and stores no data. After each worker report o
 sends the commands that the new state requires.
 """
 
-from __future__ import annotations
-
 import secrets
 import signal
 from collections.abc import Callable

@@ -7,8 +7,6 @@ Installing a package under a running supervisor pairs it with workers of another
 - Any other change needs a new `VERSION`. `CannotStart` is understood in every version.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A worker's end of the pipes to its supervisor."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

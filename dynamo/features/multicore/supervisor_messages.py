@@ -6,8 +6,6 @@ The names of these classes and of all fields within them are a protocol between 
 `supervisor_codec` states which changes are compatible.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The `/v1` routes for the retention and the legal hold of a file."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Locks new versions by default, and prevents the deletion of a non-empty locked bucket."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from dynamo.errors import CallersFault

@@ -1,7 +1,5 @@
 """Asks before a command selects COMPLIANCE mode, and names the period."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

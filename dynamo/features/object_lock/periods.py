@@ -1,7 +1,5 @@
 """Parses and formats retention periods, in the JSON form of `/v1`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from datetime import datetime

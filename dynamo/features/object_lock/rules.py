@@ -4,8 +4,6 @@
 extended. A legal hold lasts until it is removed.
 """
 
-from __future__ import annotations
-
 from typing import Literal, get_args
 
 import attrs

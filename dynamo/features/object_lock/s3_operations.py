@@ -1,7 +1,5 @@
 """S3 operations for object lock configuration, retention and legal holds."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from xml.etree import ElementTree

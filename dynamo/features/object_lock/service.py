@@ -1,7 +1,5 @@
 """Reads and changes the retention and the legal hold of a version, for S3 and `/v1` alike."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

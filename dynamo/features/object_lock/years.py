@@ -1,7 +1,5 @@
 """Calendar years, in UTC."""
 
-from __future__ import annotations
-
 from datetime import date
 
 YEAR_DAYS = 365

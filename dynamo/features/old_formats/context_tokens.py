@@ -5,8 +5,6 @@ secret, signed them with the birth of the layout. Clients may keep tokens indefi
 clusters continue to accept both kinds. No other cluster does, because anybody can forge them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dynamo.kernel.interfaces import ClusterView

@@ -3,8 +3,6 @@
 Nothing reads it, but it must be deleted with the parts. Today, its key holds only a tombstone.
 """
 
-from __future__ import annotations
-
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT
 from dynamo.kernel.model.formats.upload_names import receipts_key

@@ -3,8 +3,6 @@
 Audit entries and session tokens contain such subjects.
 """
 
-from __future__ import annotations
-
 import re
 
 

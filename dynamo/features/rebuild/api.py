@@ -1,7 +1,5 @@
 """The route `/v1/rebuild/pause`."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import attrs

@@ -1,7 +1,5 @@
 """The `dynamo rebuild` subcommands."""
 
-from __future__ import annotations
-
 import click
 
 from dynamo.cli_support.option_types import DURATION

@@ -1,7 +1,5 @@
 """The pause and the recent evictions and withdrawals, which are system entries on every node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Gathers the facts on which `rules.decision` and `rules.fit` decide."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from functools import partial
 from itertools import filterfalse

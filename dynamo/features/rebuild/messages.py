@@ -1,7 +1,5 @@
 """The peer requests by which the hosts vote on an eviction, and explain a delayed return."""
 
-from __future__ import annotations
-
 from dynamo.kernel.wire.message import VOTES, PeerReply, PeerRequest
 
 

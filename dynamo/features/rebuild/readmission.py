@@ -4,8 +4,6 @@ Each host's primary process decides for its own members. The other processes ask
 This does not depend on `repair.rebuild_after`, which may have been unset since the eviction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

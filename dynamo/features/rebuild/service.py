@@ -4,8 +4,6 @@ Each host's primary process counts downtimes and votes. The first by name that f
 the others, and proposes the ring change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from functools import partial
 from math import inf

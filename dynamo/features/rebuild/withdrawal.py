@@ -3,8 +3,6 @@
 The primary processes of the ring's hosts watch them, and propose in turn.
 """
 
-from __future__ import annotations
-
 from dynamo.errors import DynamoError
 from dynamo.features.audit.recorder import AuditLog
 from dynamo.features.rebuild.entries import read_withdrawals, store_withdrawals

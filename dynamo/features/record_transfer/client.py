@@ -1,7 +1,5 @@
 """The HTTP client with which a command reads and writes the records of a cluster."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from itertools import chain

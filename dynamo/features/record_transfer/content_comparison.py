@@ -1,7 +1,5 @@
 """Compares restored content with the digests of the version that it is to repair."""
 
-from __future__ import annotations
-
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.record import Version
 from dynamo.kernel.storage.disk.chunks import digest_of

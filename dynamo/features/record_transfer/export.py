@@ -1,7 +1,5 @@
 """Reads a bucket's records and content for a backup."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import AsyncIterator
 from itertools import accumulate

@@ -5,8 +5,6 @@ concurrent client writes win, except for conditional ones, which are looked for 
 Unreadable versions are replaced in the same way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

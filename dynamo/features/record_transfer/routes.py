@@ -1,7 +1,5 @@
 """Describes, decodes and answers the routes of `dynamo.features.record_transfer.rules.protocol`."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dynamo.errors import (

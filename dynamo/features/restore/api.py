@@ -1,7 +1,5 @@
 """The restore route. It requires the same permissions as an S3 copy of the old version."""
 
-from __future__ import annotations
-
 from math import inf
 
 import attrs

@@ -1,7 +1,5 @@
 """Reads version histories, and builds the upload that makes an old version current."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 

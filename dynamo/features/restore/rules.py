@@ -1,7 +1,5 @@
 """Infers a file's state at a past time from its retained versions and the lifecycle rules."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Plans and runs one restore request, and reports the outcome for each file."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import aclosing
 from typing import Literal

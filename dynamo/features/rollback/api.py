@@ -1,7 +1,5 @@
 """The route `/v1/rollback`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import attrs

@@ -1,7 +1,5 @@
 """Peer messages for collecting the obstacles to a rollback."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest

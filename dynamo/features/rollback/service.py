@@ -1,7 +1,5 @@
 """Finds what limits a rollback of this member."""
 
-from __future__ import annotations
-
 from dynamo.features.rollback.messages import ObstaclesRead, ObstaclesReply, RollbackObstacle
 from dynamo.text.releases import OLDEST_RELEASE
 

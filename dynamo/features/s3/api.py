@@ -1,7 +1,5 @@
 """Entry point of the S3 API: authenticates, validates and dispatches requests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from twisted.internet.defer import CancelledError

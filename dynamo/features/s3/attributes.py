@@ -1,7 +1,5 @@
 """The GetObjectAttributes operation."""
 
-from __future__ import annotations
-
 from dynamo.features.access.permissions import object_permissions
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksums import checksum_type, checksums_of, encode_digest

@@ -7,8 +7,6 @@
 See "Signature calculation: transferring a payload in multiple chunks" in the AWS documentation.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 

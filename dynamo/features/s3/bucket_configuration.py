@@ -4,8 +4,6 @@ Each entry is a named string (`dynamo.kernel.model.documents`). A change reaches
 before it is acknowledged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from dynamo.features.s3.call import S3Call

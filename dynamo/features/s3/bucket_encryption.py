@@ -1,7 +1,5 @@
 """S3 operations for a bucket's default encryption (`?encryption`)."""
 
-from __future__ import annotations
-
 from xml.etree import ElementTree
 
 from dynamo.features.encryption.service import BLOCKED_ENCRYPTION

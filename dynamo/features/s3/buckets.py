@@ -1,7 +1,5 @@
 """S3 operations that create, list, inspect and delete buckets."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Mapping

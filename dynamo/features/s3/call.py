@@ -1,7 +1,5 @@
 """Parses the bucket, key and query of an S3 request."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Computes the checksums of S3. Unlike `checksums`, the command line can import this module."""
 
-from __future__ import annotations
-
 import hashlib
 import zlib
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Checksums that S3 clients send with a body, and that S3 stores and returns with the object."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterable, Mapping
 from typing import Literal

@@ -1,7 +1,5 @@
 """The authorization and the content of a copy, for S3 and `/v1` alike."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 import attrs

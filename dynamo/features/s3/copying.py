@@ -1,7 +1,5 @@
 """CopyObject, and the handling of `x-amz-copy-source`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from urllib.parse import unquote_to_bytes

@@ -1,7 +1,5 @@
 """Preconditions for deletes: ETag, size and modification time."""
 
-from __future__ import annotations
-
 from xml.etree import ElementTree
 
 import attrs

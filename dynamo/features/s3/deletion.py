@@ -4,8 +4,6 @@ In a versioned bucket, a delete adds a delete marker. With a version ID, it perm
 version unless it is locked.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from xml.etree import ElementTree
 

@@ -1,7 +1,5 @@
 """Checks a body against the digests that its client sends, and computes its ETag and checksums."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

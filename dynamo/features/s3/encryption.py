@@ -1,7 +1,5 @@
 """Request and response headers for server-side encryption (SSE-S3 and SSE-C)."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib

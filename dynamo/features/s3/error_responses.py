@@ -1,7 +1,5 @@
 """Builds S3 XML error responses."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from dynamo.errors import NoSuchBucket, NoSuchFile, PreconditionFailed

@@ -1,7 +1,5 @@
 """Errors of the S3 API: their codes and their statuses."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dynamo.errors import (

@@ -1,7 +1,5 @@
 """The URL to which a POST upload redirects the browser."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from string import punctuation
 from urllib.parse import quote, urlencode, urlsplit

@@ -3,8 +3,6 @@
 `dynamo.node` passes the implementations to `S3Store` and `S3Api`.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from dynamo.features.s3.call import Headers, S3Call

@@ -1,7 +1,5 @@
 """ListObjects and ListObjectsV2."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re

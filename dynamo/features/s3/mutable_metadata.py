@@ -1,7 +1,5 @@
 """Collects the mutable metadata of a new object: tags, locks and ACL."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from dynamo.features.s3.access.acls import authorize_upload_action, upload_acl_attribute

@@ -1,7 +1,5 @@
 """Operations on single objects: PUT, GET and HEAD."""
 
-from __future__ import annotations
-
 import base64
 
 from msgspec.structs import replace

@@ -1,7 +1,5 @@
 """AWS operation names for metrics and traces, mostly derived from method and policy action."""
 
-from __future__ import annotations
-
 import re
 
 _NAMES_BY_ROUTE = {

@@ -4,8 +4,6 @@ An unsupported subresource returns 501. It never falls through to another operat
 /bucket?metrics` must not delete the bucket.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Iterable
 

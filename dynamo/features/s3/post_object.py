@@ -3,8 +3,6 @@
 A signed policy authorizes the upload. The form's fields are translated into the headers of a PUT.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from contextlib import suppress

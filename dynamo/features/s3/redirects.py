@@ -1,7 +1,5 @@
 """Per-object website redirects (`x-amz-website-redirect-location`)."""
 
-from __future__ import annotations
-
 from dynamo.features.s3.call import Headers, S3Call
 from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.header_meta import REDIRECT_META

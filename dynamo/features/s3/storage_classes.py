@@ -1,7 +1,5 @@
 """Storage classes. `REDUCED_REDUNDANCY` is recorded, and gets the bucket's full redundancy."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from dynamo.features.s3.call import Headers, S3Call

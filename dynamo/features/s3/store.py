@@ -1,7 +1,5 @@
 """Dependencies shared by S3 handlers, and helpers for object metadata."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 import attrs

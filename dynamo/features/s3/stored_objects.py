@@ -1,7 +1,5 @@
 """Object lookups and metadata updates, authorized against the object's ACL and tags."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from dynamo.errors import NoSuchFile

@@ -1,7 +1,5 @@
 """S3 operations and headers for object and bucket tags."""
 
-from __future__ import annotations
-
 from urllib.parse import parse_qsl
 from xml.etree import ElementTree
 

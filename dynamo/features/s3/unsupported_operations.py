@@ -4,8 +4,6 @@ Tools read these settings to display or copy a bucket, so a GET reports the feat
 Enabling one returns 501.
 """
 
-from __future__ import annotations
-
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import XML_CONTENT_TYPE, XML_DECLARATION, S3Error, not_implemented
 from dynamo.features.s3.operations import Operations

@@ -1,7 +1,5 @@
 """Reads and verifies S3 request bodies, plain or aws-chunked."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """Looks up an object version. The API port uses this too, so it must not import `call`."""
 
-from __future__ import annotations
-
 from dynamo.errors import NoSuchFile
 from dynamo.features.access.permissions import RequestAccess
 from dynamo.features.access.rules.operation import Arguments

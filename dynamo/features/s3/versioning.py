@@ -1,7 +1,5 @@
 """Versioning of buckets (`?versioning`), and the listing of all versions (`?versions`)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dynamo.features.s3.access.users import make_owner_renderer, marker_owner_element

@@ -1,7 +1,5 @@
 """Parses and generates S3 XML. String building is seven times faster than an XML library."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Encodes header values for S3 providers that accept only ASCII."""
 
-from __future__ import annotations
-
 import base64
 import re
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Builds and parses S3 listing requests to another store."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 from urllib.parse import unquote_plus
 from xml.etree.ElementTree import Element

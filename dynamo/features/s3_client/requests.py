@@ -1,7 +1,5 @@
 """Encodes a request to another S3 store, and decides when to send it again in another form."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping
 from urllib.parse import quote, urlencode

@@ -1,7 +1,5 @@
 """Parses the errors and ETags of another S3 store."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from html import unescape

@@ -1,7 +1,5 @@
 """Signs requests to another store with SigV4, adapting to its region and clock."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The routes below `/v1/scrub`."""
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """The subcommand `dynamo scrub`."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Mapping, Sequence

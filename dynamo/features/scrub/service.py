@@ -1,7 +1,5 @@
 """Verifies a slice of this member's disk and queues any damage for repair."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

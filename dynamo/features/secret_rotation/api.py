@@ -1,7 +1,5 @@
 """The `/v1/secret` routes for rotating the cluster secret. Responses never contain the secret."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import attrs

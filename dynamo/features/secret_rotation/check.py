@@ -1,7 +1,5 @@
 """Checks that this node's cluster secret decrypts the stored keys."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """The subcommands `dynamo secret rotate` and `drop-ca`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

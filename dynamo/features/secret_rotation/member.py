@@ -1,7 +1,5 @@
 """Persists this member's cluster secrets before putting them into use."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from msgspec.structs import replace

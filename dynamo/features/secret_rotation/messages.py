@@ -1,7 +1,5 @@
 """The messages that members exchange during a rotation of the cluster secret."""
 
-from __future__ import annotations
-
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
 
 

@@ -4,8 +4,6 @@ A step starts only after all members have completed the previous one. Members ar
 step apart, and always accept each other's active secret.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection
 

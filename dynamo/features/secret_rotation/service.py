@@ -7,8 +7,6 @@ If hosts are excluded, the new secret is never stored in the replicated entry. T
 it and pushes it to each recipient; members cannot request it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """The route `/v1/cluster/settings`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

@@ -3,8 +3,6 @@
 Settings change only with a restart, so each process of a peer is normally asked once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

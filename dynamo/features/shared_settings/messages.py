@@ -1,7 +1,5 @@
 """Peer messages for comparing settings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest

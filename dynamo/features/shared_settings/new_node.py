@@ -7,8 +7,6 @@ A node that has bootstrapped a cluster alone stays open when others join it. But
 replace a member of another cluster, so it decides for good only once it has company.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Iterator, Mapping
 from functools import partial
 from typing import Literal

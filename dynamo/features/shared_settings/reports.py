@@ -4,8 +4,6 @@ A secret is reported as an HMAC under the cluster secret. If neither is strong, 
 an eavesdropper test guesses, so the report only says that the secret is set.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Callable
 from ipaddress import ip_network

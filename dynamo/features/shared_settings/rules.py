@@ -1,7 +1,5 @@
 """Compares the members' settings, and describes each difference as a problem."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Container, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Builds the comparison of settings for a node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dynamo.config.first_start import Preparation, is_data_dir_unused

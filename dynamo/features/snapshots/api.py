@@ -1,7 +1,5 @@
 """The route `/v1/snapshot/hold`."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import attrs

@@ -1,7 +1,5 @@
 """The `dynamo snapshot` subcommands."""
 
-from __future__ import annotations
-
 import click
 
 from dynamo.cli_support.option_types import PROTECTION

@@ -1,7 +1,5 @@
 """Starts and ends the hold for snapshots."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import attrs

@@ -1,7 +1,5 @@
 """Finds what a bucket's replicas on this member consist of, with a paced background scan."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from itertools import islice

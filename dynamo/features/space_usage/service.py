@@ -1,7 +1,5 @@
 """Divides the used space of a disk among its holders."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from heapq import nlargest

@@ -1,7 +1,5 @@
 """The `/v1/buckets/{bucket}/tags/{key}` routes, which read and replace a file's tags."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

@@ -3,8 +3,6 @@
 The limits follow "Categorizing your storage using tags" in the AWS documentation.
 """
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Iterable
 from urllib.parse import parse_qsl, urlencode

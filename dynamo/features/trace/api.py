@@ -1,7 +1,5 @@
 """`GET /v1/trace`: collects request traces from all members."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from operator import attrgetter
 

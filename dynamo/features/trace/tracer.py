@@ -1,7 +1,5 @@
 """Tracks one process's slow requests, and all matching requests while a trace is active."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from heapq import nlargest

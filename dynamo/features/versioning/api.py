@@ -1,7 +1,5 @@
 """REST routes that list versions and deleted files. All require `s3:ListBucketVersions`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The subcommand `dynamo versions`."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping

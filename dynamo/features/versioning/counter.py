@@ -1,7 +1,5 @@
 """Counts the files of buckets with versioning, and the bytes of their restored versions."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.features.versioning import restored_bytes, version_counts

@@ -1,7 +1,5 @@
 """Reduces the scan of a versioned bucket to the current version of each file, for listings."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.features.versioning.reader import VersionScan

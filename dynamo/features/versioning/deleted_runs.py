@@ -1,7 +1,5 @@
 """Lets the version counter seek past long runs of a file's deleted versions."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.kernel.model.dead_keys import DeadRule

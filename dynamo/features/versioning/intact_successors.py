@@ -1,7 +1,5 @@
 """The check that precedes every erasure of a version because it is old."""
 
-from __future__ import annotations
-
 from dynamo.features.versioning.reader import find_newest_readable
 from dynamo.features.versioning.rules.file_versions import max_null_stamp
 from dynamo.features.versioning.rules.old_versions import is_old_version

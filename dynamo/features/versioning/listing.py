@@ -1,7 +1,5 @@
 """Listings of all versions of files, page by page."""
 
-from __future__ import annotations
-
 import attrs
 from msgspec.structs import replace
 

@@ -5,8 +5,6 @@ versions by date, and would then delete the wrong ones. The older versions are t
 just before it. If a page ends among them, its marker carries the next date.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

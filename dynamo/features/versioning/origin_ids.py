@@ -1,7 +1,5 @@
 """Finds the version that a migration has copied from one of MinIO's."""
 
-from __future__ import annotations
-
 import re
 
 from dynamo.kernel.coordinator.coordinator import Coordinator

@@ -3,8 +3,6 @@
 A file's version records are co-located, so finding the newest usually takes one round trip.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 

@@ -5,8 +5,6 @@ origin, including the origin itself, all but one are duplicates ("repeated"). Th
 count for each origin and a byte total for each bucket.
 """
 
-from __future__ import annotations
-
 import struct
 from hashlib import blake2b
 

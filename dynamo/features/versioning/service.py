@@ -7,8 +7,6 @@ Each version is a separate record, so merging cannot deduplicate retries. Instea
 completes the earlier attempt's version. Attempts that miss each other each create a version.
 """
 
-from __future__ import annotations
-
 import attrs
 from msgspec.structs import replace
 

@@ -5,8 +5,6 @@ with such dots are first written again, each in place of itself. After a failure
 other siblings therefore still exist.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from operator import attrgetter
 

@@ -3,8 +3,6 @@
 A newer version that is written concurrently is always preserved.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import ExitStack, asynccontextmanager
 

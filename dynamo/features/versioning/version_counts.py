@@ -5,8 +5,6 @@ records incrementally, which works because all versions of a file are on the sam
 initializes the count, and is repeated whenever an update may have been missed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import attrs

@@ -1,7 +1,5 @@
 """Permanently deletes the version that a client names, for S3 and `/v1` alike."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """`dynamo webhook add`, `ls`, `rm`, `allow` and `forget`."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable

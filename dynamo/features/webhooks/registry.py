@@ -1,7 +1,5 @@
 """The webhooks defined in this node's configuration or in the replicated bucket table."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import NamedTuple

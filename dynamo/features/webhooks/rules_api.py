@@ -1,7 +1,5 @@
 """REST routes for a bucket's notification rules, equivalent to S3's `?notification`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Annotated, Literal
 from urllib.parse import quote, unquote_plus

@@ -1,7 +1,5 @@
 """S3 bucket notification configuration (`?notification`)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection
 from typing import Any

@@ -1,7 +1,5 @@
 """Posts changes to webhooks as S3 event notifications."""
 
-from __future__ import annotations
-
 import hmac
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence

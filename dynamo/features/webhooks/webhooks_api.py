@@ -1,7 +1,5 @@
 """Admin-only REST routes for registering webhooks."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated
 

@@ -4,8 +4,6 @@ Each site has its own host name, so that its scripts cannot reach other buckets.
 serves both the site and S3. A custom domain, which is the bucket's name, serves only the site.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from typing import NamedTuple

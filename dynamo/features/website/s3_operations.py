@@ -1,7 +1,5 @@
 """The configuration of a bucket's web site (`?website`)."""
 
-from __future__ import annotations
-
 import re
 from xml.etree import ElementTree
 

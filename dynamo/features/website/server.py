@@ -1,7 +1,5 @@
 """Serves website requests, with the permissions of an anonymous client."""
 
-from __future__ import annotations
-
 from functools import partial
 from http import HTTPStatus
 

@@ -1,7 +1,5 @@
 """Routes for zip downloads. They require permission to list the prefix and read each file."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Annotated

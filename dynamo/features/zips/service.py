@@ -4,8 +4,6 @@ Files that the client cannot read are skipped and listed in NOTES.txt. Any other
 the central directory is sent, so that the partial archive is recognizably invalid.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 

@@ -1,7 +1,5 @@
 """A disk-backed buffer for a zip archive's central directory and NOTES.txt."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import attrs

@@ -1,7 +1,5 @@
 """Builds the kernel's background tasks and registers those of features."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from random import Random
 

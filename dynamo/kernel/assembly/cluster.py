@@ -1,7 +1,5 @@
 """Builds the membership layer: node identity, gossip, the ring and the peer client."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Builds the coordinator, which executes client reads and writes."""
 
-from __future__ import annotations
-
 from functools import partial
 from random import Random
 

@@ -1,7 +1,5 @@
 """A node's injected dependencies, which tests and the simulator replace."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

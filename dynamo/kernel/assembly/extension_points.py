@@ -1,7 +1,5 @@
 """The hooks through which features extend the kernel."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import attrs

@@ -1,7 +1,5 @@
 """The kernel of one node: its layers, and the order in which they start and stop."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 

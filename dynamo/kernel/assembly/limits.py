@@ -4,8 +4,6 @@ Clients and peers have separate budgets, so that neither can use up what the oth
 (`dynamo.kernel.assembly.memory`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -5,8 +5,6 @@
 3. A peer request waits only for the local disk.
 """
 
-from __future__ import annotations
-
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.kernel.settings import LimitsConfig

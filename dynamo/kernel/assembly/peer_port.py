@@ -1,7 +1,5 @@
 """The inter-node listener: HTTP, over TLS if the cluster has a secret."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import maybeDeferred

@@ -1,7 +1,5 @@
 """Builds the local replica, which answers the requests of peers and of this node's coordinator."""
 
-from __future__ import annotations
-
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.storage import StorageParts

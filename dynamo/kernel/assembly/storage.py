@@ -1,7 +1,5 @@
 """Opens a node's disk and loads its persistent state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

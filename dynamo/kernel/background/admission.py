@@ -18,8 +18,6 @@ Tasks that restore redundancy or add capacity must finish under any load, so the
 `guaranteed_share`. It starts small, because most such work is short, and then ramps up.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from bisect import bisect_left

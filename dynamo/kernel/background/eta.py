@@ -4,8 +4,6 @@ Elapsed time is a poor predictor, because pauses vary with client load. `EtaEsti
 predicts the remaining active time, and `estimate_wall_time` adds the expected pauses.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from dynamo.kernel.background.admission import GROWTH_S, guaranteed_share

@@ -1,7 +1,5 @@
 """Extension point for feature state that must reach a partition's new owner before its records."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Protocol
 

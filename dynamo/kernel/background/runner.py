@@ -11,8 +11,6 @@ Tasks that restore redundancy or add capacity have a guaranteed minimum. An oper
 task, which disables throttling until its work is done.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Literal, Protocol
 

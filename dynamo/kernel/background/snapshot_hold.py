@@ -4,8 +4,6 @@
 docs/internals/decisions/0025-snapshots-need-a-hold.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

@@ -1,7 +1,5 @@
 """The base class of background tasks, which `dynamo.kernel.background.runner` schedules."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Literal, Protocol
 

@@ -1,7 +1,5 @@
 """Best-effort reads by which a write learns of versions that the issuer of its dot has missed."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dynamo.kernel.coordinator.replication import ReplicationContext

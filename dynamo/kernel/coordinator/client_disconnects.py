@@ -1,7 +1,5 @@
 """Helpers for mutations whose client may disconnect, as reported by a `client_left` callback."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from typing import Any
 

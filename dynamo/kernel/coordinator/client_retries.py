@@ -4,8 +4,6 @@ Records remember the ids of such writes, so a majority read finds any earlier at
 majority acknowledged. As in all reads, an owner that is catching up does not count by itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

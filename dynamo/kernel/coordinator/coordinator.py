@@ -5,8 +5,6 @@ Any node can coordinate any request. It looks up the bucket, resolves N, R and W
 only through `extension_points`.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack, suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Counts a bucket's default retention from a version's date, even if the clock is behind it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

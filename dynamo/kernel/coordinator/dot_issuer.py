@@ -1,7 +1,5 @@
 """The owner's side of a dot reservation (`dynamo.kernel.model.reservations`)."""
 
-from __future__ import annotations
-
 import attrs
 from msgspec.structs import replace
 

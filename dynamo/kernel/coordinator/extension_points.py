@@ -3,8 +3,6 @@
 A request that needs an interface without an implementation is rejected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 

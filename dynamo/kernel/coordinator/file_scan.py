@@ -6,8 +6,6 @@ majority has each tombstone on which it relies, so it asks all owners: if none h
 each of the majority that stored it has its tombstone.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.kernel.coordinator.merged_scan import MergedScan

@@ -1,7 +1,5 @@
 """Shows operators what each replica of a key holds."""
 
-from __future__ import annotations
-
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.record import RecordId

@@ -4,8 +4,6 @@ A write without a context supersedes only the writes that its issuer knows. If t
 with the peers' latencies while earlier writes were in flight, those would remain as siblings.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.kernel.model.record import RecordId

@@ -4,8 +4,6 @@ Most rows are ordinary files on which the nodes agree. These are listed in *runs
 A run ends before the first row of any other kind, and consumes only the files that it has listed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
 from typing import NamedTuple, Protocol

@@ -10,8 +10,6 @@ versions, since the commit may still complete. So there are two cases:
 All waiting writes fail over together, because a record may contain an earlier write's version.
 """
 
-from __future__ import annotations
-
 import threading
 
 import attrs

@@ -4,8 +4,6 @@ A node only knows that some version of a file was lost a while ago. The file may
 or uploaded again since, so its current content is located anew. Without suspects, this is free.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

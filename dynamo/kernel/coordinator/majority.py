@@ -1,7 +1,5 @@
 """Sends a request to a key's owners until a majority of each ring has responded."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Set
 from typing import Any
 

@@ -10,8 +10,6 @@ Records that differ are reported to a `ScanObserver`. A missing row is normal on
 not own the key, so it is only reported for *samples*: the first keys after each further request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from itertools import chain, takewhile
 from typing import Any, Protocol

@@ -4,8 +4,6 @@ While the migration is unfinished, only its latest run may. Afterwards no run ma
 passes this check just before it is committed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from dynamo.errors import BucketMigrating, MigrationRunEnded

@@ -4,8 +4,6 @@ The node skips what a listing probably does not need, and reports these gaps
 (`dynamo.kernel.replica.page_reader`). A gap is fetched unless the listing skips it too.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence

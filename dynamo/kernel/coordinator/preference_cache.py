@@ -1,7 +1,5 @@
 """Caches each partition's preference list until the ring or a node's health changes."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.kernel.interfaces import ClusterView

@@ -4,8 +4,6 @@ Bucket and default values are capped at the size of the ring. A request that exp
 more nodes fails with `QuorumNotMet`.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import Literal
 

@@ -4,8 +4,6 @@ Repairs start after the client's response. Beyond a concurrency limit they are s
 burst of reads does not become a burst of writes.
 """
 
-from __future__ import annotations
-
 import attrs
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure

@@ -10,8 +10,6 @@ its missing writes (`ReadTally`). If one of those has just failed, the read is *
 retried until the replica learns of the failure or the request times out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import attrs

@@ -5,8 +5,6 @@ The guess only chooses among valid quorums. Whether a response counts is decided
 usually down together, and each replica of a key is on another host.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple

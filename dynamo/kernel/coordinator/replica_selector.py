@@ -4,8 +4,6 @@ A peer is *slow* if a request to it would probably be hedged with another candid
 count as equally fast, so that noise sends no traffic to other zones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from enum import IntEnum
 from math import inf

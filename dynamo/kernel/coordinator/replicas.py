@@ -4,8 +4,6 @@
 bodies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from random import Random
 

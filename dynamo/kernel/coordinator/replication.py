@@ -8,8 +8,6 @@ The write succeeds after W acknowledgements, and replication continues until eac
 record or a hint exists for it. During a ring change, both rings need W acknowledgements.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from math import inf
 from statistics import median_low
@@ -43,7 +41,7 @@ from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.transfer import deliver_record, notify_with_retries
 from dynamo.kernel.ring.preference_list import PreferenceList, Target
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.message import PeerRequest, Reply
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.kernel.wire.peer_messages import Merge, MergeReply
 from dynamo.log import make_logger
 
@@ -88,7 +86,7 @@ class ReplicationContext:
         )
         self.retry_budget = RetryBudget(self.clock)
 
-    def hedged_request(
+    def hedged_request[Reply: PeerReply](
         self,
         names: Sequence[str],
         request: PeerRequest[Reply],

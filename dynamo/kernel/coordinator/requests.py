@@ -1,7 +1,5 @@
 """The argument and result types of `Coordinator`, which the HTTP APIs translate."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Literal, Protocol
 

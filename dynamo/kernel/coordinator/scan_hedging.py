@@ -5,8 +5,6 @@ keys without it. It restarts with those nodes only if they all respond first. A 
 is slow too therefore changes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from math import inf
 from typing import Any, NamedTuple

@@ -8,8 +8,6 @@ Hosts that lag or are slow are left out if the other owners suffice. A scan that
 restarts without that host, and so does one whose hedge wins (`scan_hedging`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial

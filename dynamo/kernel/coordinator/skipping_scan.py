@@ -5,8 +5,6 @@ continues at the nearest of these positions. A key that is live on any node is t
 with the records of all others, so skipping never changes a listing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 

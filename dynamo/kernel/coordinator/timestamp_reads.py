@@ -5,8 +5,6 @@ majority acknowledged earlier, regardless of clock skew. For the same reason, it
 write with an idempotency key is a retry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dynamo.errors import QuorumNotMet

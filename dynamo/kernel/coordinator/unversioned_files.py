@@ -1,7 +1,5 @@
 """Files in unversioned buckets, each stored as one record under its own key."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 
 import attrs

@@ -4,8 +4,6 @@ Unlike `Coordinator.put`, an import lets the caller set the timestamp, ETag and 
 exactly the record that it names. The caller checks quotas and object locks.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.kernel.coordinator.bodies.uploads import ReceivedBody

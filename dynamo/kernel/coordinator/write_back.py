@@ -5,8 +5,6 @@ would violate linearizability (Attiya, Bar-Noy and Dolev, "Sharing Memory Robust
 Message-Passing Systems", 1995). Nothing is written if all responses agree.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 
 import attrs

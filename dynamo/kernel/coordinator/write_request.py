@@ -1,7 +1,5 @@
 """The parameters of a record write, once its bucket is resolved and its body received."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 import msgspec

@@ -14,8 +14,6 @@ owners and picks a higher one. A lightly loaded owner also reserves its dot ther
 replicas sync in parallel.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping
 from functools import partial
 

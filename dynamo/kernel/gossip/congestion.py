@@ -4,8 +4,6 @@ A false suspicion causes handshakes, fallback writes and hints, which make the c
 The measure is a median over members, so one slow or frozen member gains no time from it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from statistics import median_low
 

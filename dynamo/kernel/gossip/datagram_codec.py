@@ -13,8 +13,6 @@ rejects plaintext, except while the cluster's first secret is being introduced.
 Replays are harmless: updates are ordered by incarnation, and each reply is accepted only once.
 """
 
-from __future__ import annotations
-
 import hashlib
 import zlib
 from collections.abc import Callable, Sequence

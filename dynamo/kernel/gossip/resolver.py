@@ -1,7 +1,5 @@
 """A non-blocking DNS cache for gossip destinations."""
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable
 from math import inf

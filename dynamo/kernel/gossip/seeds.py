@@ -3,8 +3,6 @@
 A host name stands for all its IPv4 and IPv6 addresses, so one DNS name can list a whole cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import NamedTuple, Protocol

@@ -5,8 +5,6 @@ and state exchanges report the last persisted incarnation. The machine's timer i
 it would suspect members for ignoring pings that were never sent.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import sys

@@ -4,8 +4,6 @@ Nothing is sent or repaired here. A record that is not confirmed, for whatever r
 `verification`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import chain
 from typing import Protocol

@@ -53,8 +53,6 @@ n4 has joined, and the owners of `cat.jpg` are now n2, n3 and n4. n1 still has i
 tests/kernel/test_worked_examples.py checks these decisions of the gate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Set
 from typing import Protocol
 

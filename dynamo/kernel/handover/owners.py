@@ -1,7 +1,5 @@
 """Who must have a record before this member drops it. The tasks and the gate both ask here."""
 
-from __future__ import annotations
-
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.storage.records.record_store import RecordStore

@@ -4,8 +4,6 @@ A merge only checks that chunk files exist, and an owner's flag `coded` shows on
 once existed. In either case this member may have the last readable copy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import chain

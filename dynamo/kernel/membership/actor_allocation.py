@@ -3,8 +3,6 @@
 The id must be new: an empty disk restarts its counters at 1, so reuse would duplicate dots.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from random import Random
 

@@ -4,8 +4,6 @@ Both sides check. An outdated node learns of it from the first message of a curr
 it responds, and current members reject its merges until then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

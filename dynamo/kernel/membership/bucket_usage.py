@@ -1,7 +1,5 @@
 """Finds out which buckets of a cluster have records, before it merges with another."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.kernel.interfaces import Replica

@@ -4,8 +4,6 @@ A local clock that is hours off would win last-write-wins conflicts and misjudge
 access keys. If a majority of hosts agree on a different time, theirs is used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import attrs

@@ -50,8 +50,6 @@ n1, n2 and n3 have a versioned bucket `docs`. n1 has no seeds, and gets a new di
 tests/sim/test_stand_ins.py runs this story.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from math import inf

@@ -49,8 +49,6 @@ it served. `served_at_ms` would still be the 09:00 of its snapshot, and it would
 tests/kernel/test_worked_examples.py checks both outcomes.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 import attrs

@@ -5,8 +5,6 @@ a clone responds, the one with the outdated copy stops serving, or else the youn
 mere change of address, nothing responds at the old one.
 """
 
-from __future__ import annotations
-
 from dynamo.errors import DynamoError
 from dynamo.kernel.interfaces import Peer
 from dynamo.kernel.membership.identity import NodeIdentity

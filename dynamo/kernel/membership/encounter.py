@@ -4,8 +4,6 @@ The requests have no sender header, so a node answers them without having admitt
 node's cluster.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import ceil, inf
 from typing import NamedTuple

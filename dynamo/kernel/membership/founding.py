@@ -16,8 +16,6 @@ A node that waits takes no actor id. So it casts no vote, no other node makes it
 still recognizes a lost disk when its cluster turns up, however often it has restarted.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import attrs

@@ -1,7 +1,5 @@
 """Starts and stops gossip, and applies what it reports to this node's view of the cluster."""
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Protocol
 

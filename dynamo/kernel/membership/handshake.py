@@ -8,8 +8,6 @@ Metadata that a full or stalled disk cannot store is held in memory, so that a r
 still rejected.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Protocol
 

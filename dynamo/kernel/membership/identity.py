@@ -4,8 +4,6 @@ It gossips a `MemberRecord`, attaches a `MessageOrigin` to every peer request, a
 `NodeInfo` in handshakes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

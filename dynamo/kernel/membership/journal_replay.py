@@ -32,8 +32,6 @@ reached no other node. A client deletes `a.jpg`, and generation 5 purges the tom
 tests/kernel/test_worked_examples.py checks this.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Gives the layout service what it needs of the node, and applies the layouts that it adopts."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from twisted.internet.defer import Deferred

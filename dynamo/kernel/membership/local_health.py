@@ -5,8 +5,6 @@ change or its TCP port fails. The node then catches up by handshake. If it canno
 clients, because its buckets and access keys are outdated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
 

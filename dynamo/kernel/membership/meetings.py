@@ -34,8 +34,6 @@ files in `docs`, and an access key `root` with different secrets.
 tests/sim/test_store_meetings.py runs the refusal and the consent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import permutations

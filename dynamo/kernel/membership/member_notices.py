@@ -1,7 +1,5 @@
 """Turns gossip's membership changes into cluster events and log lines."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.kernel.events import DEDUPLICATION_S, Notice, Notify

@@ -5,8 +5,6 @@ Gossip determines which members receive requests. Ownership depends only on the 
 `Membership` wires the modules of this package together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Protocol

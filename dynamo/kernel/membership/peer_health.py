@@ -4,8 +4,6 @@ Gossip shows only that a process is up. Requests also need working TCP and synch
 metadata, so `PeerHealth` combines gossip, request failures and handshakes.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 

@@ -3,8 +3,6 @@
 Updates are incremental per member, because in a large cluster all members may change at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Protocol
 

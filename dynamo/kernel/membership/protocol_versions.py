@@ -4,8 +4,6 @@ Members advertise their newest version by gossip, so downgrades and unreachable 
 docs/internals/protocol.md explains the refusal.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from twisted.python.failure import Failure

@@ -10,8 +10,6 @@
 - It was not started to join a store that collides (`dynamo.kernel.membership.meetings`).
 """
 
-from __future__ import annotations
-
 import math
 from random import Random
 from typing import Protocol

@@ -4,8 +4,6 @@ Both keep gossiping, or each would evict the other. But they exchange no data, s
 serve clients. It is the other side if that has a majority of the hosts, and otherwise this one.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from dynamo.kernel.hosts import host_of, is_first

@@ -5,8 +5,6 @@ none of them, it is either a copy for another cluster, or its cluster has moved 
 without gossip or requests, until a seed shows which. `hello` changes nothing on the peer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Protocol
 

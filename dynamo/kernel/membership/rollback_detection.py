@@ -11,8 +11,6 @@ as a precaution but defers recovery. Reads then also wait for that member, until
 declared dead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from random import Random
 

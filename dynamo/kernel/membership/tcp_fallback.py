@@ -1,7 +1,5 @@
 """The part of gossip that goes over peer HTTP: probes, and full exchanges of state."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -7,8 +7,6 @@ A node with an empty data directory cannot always learn which ids it used before
 start at a random base. Responses to clients omit that base where ids stay distinct (`short_names`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from random import Random

@@ -20,8 +20,6 @@ keys (`Bucket.changes`) and the deleted generations that can still be undeleted
 (`dynamo.kernel.model.retention`).
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping
 from functools import cached_property, lru_cache

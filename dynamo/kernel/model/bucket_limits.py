@@ -3,8 +3,6 @@
 Deleted entries do not count; otherwise past deletions would eventually block new buckets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import attrs

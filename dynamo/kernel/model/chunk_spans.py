@@ -1,7 +1,5 @@
 """Maps a byte range of a file to ranges within its chunks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import chain
 from typing import NamedTuple

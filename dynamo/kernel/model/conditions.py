@@ -1,7 +1,5 @@
 """Write preconditions such as `If-Match`, enforced by `dynamo.features.conditional_writes`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Literal
 

@@ -14,8 +14,6 @@ B is dated 12:00:00, although its timestamp is after 15:00:00. The overwrites of
 Never use dates to order or to remove data.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -5,8 +5,6 @@ and another only the tombstone of that marker: merged, they show the version. Ea
 preserved by merging, so keys are skipped only if all scanned replicas satisfy the same one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import IntEnum
 

@@ -4,8 +4,6 @@ Each has its own timestamp, so concurrent updates of different documents do not 
 document remains as an empty string, which acts as its tombstone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import msgspec

@@ -1,7 +1,5 @@
 """Positions between keys, and the common prefixes into which a listing groups keys."""
 
-from __future__ import annotations
-
 from typing import AnyStr
 
 AFTER_ALL = b"\xff"

@@ -8,8 +8,6 @@ Remote timestamps more than `DRIFT_MS_MAX` ahead are ignored, so that one fast c
 others forward. The clock never goes back, so a timestamp is no date (`dynamo.kernel.model.dates`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

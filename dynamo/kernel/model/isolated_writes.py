@@ -17,8 +17,6 @@ deletion.
 The files of an interim cluster move in the same way (`dynamo.kernel.model.reconciliation`).
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable
 

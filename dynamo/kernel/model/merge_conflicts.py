@@ -37,8 +37,6 @@ All four differences are open. If a client then sets a new lifecycle rule, three
 tests/kernel/test_worked_examples.py checks this.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -7,8 +7,6 @@ does not know the names of the files. So any rule that is new to a bucket counts
 prefix.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Set
 from typing import NamedTuple

@@ -4,8 +4,6 @@
 gets its default, which deletes, shares and sends nothing.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Mapping
 from enum import Enum

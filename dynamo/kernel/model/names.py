@@ -3,8 +3,6 @@
 Both are stored exactly as sent. Slashes and dots in a key have no special meaning.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from urllib.parse import quote, unquote_to_bytes

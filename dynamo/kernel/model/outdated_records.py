@@ -1,7 +1,5 @@
 """The rule by which an outdated node decides which of its records it may keep."""
 
-from __future__ import annotations
-
 from dynamo.kernel.model.record import Record, Version
 
 

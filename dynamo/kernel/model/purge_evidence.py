@@ -3,8 +3,6 @@
 The argument is in docs/internals/decisions/0023-only-evidence-of-a-delete-removes-a-version.md.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
 

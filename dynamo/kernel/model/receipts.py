@@ -4,8 +4,6 @@ Only `dynamo.kernel.handover` creates them, which `tests/test_architecture.py` e
 is valid when it is issued, so use it before awaiting anything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Set
 
 import attrs

@@ -6,8 +6,6 @@ Between clusters it would let a bucket that empty nodes created replace the *est
 `Bucket.merge`, so all members converge on it.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

@@ -29,8 +29,6 @@ Deleting a single version is a revision too (`Version.removal`). It lists the ob
 sender saw. A newer lock keeps the version alive, in whichever order replicas receive the two.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b

@@ -14,8 +14,6 @@ An idempotent write's dot stays open even after the write arrives under another 
 attempt may still use it.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import attrs

@@ -4,8 +4,6 @@ An undelete starts a new generation that stores its keys under the old bucket id
 and a late copy of the deletion cannot affect it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 
 from msgspec.structs import replace

@@ -5,8 +5,6 @@ limit, writes that add siblings are rejected. Merges are never limited, because 
 that were already acknowledged.
 """
 
-from __future__ import annotations
-
 from dynamo.errors import CallersFault, TooLarge, TooManyVersions
 from dynamo.kernel.model.record import Record
 

@@ -1,7 +1,5 @@
 """What a store's bucket table reveals: whether anybody has configured it, and what collides."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Literal, NamedTuple
 

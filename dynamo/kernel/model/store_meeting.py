@@ -36,8 +36,6 @@ n1, n2 and n3 have files in `docs`. n1 has no seeds, and starts with a new disk.
 tests/kernel/test_worked_examples.py checks these verdicts.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import attrs

@@ -5,8 +5,6 @@ is the one whose seeds are new, and then the one that came later. A running clus
 a lone node. A wrong choice costs availability until the operator acts, but no data.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 JOINING_S = 600.0

@@ -33,8 +33,6 @@ created a private `docs` and a bucket `logs` on Friday. Each has its own admin t
 tests/kernel/test_worked_examples.py checks these steps.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from hashlib import blake2b

@@ -11,8 +11,6 @@ With `cluster.secret`, peers authenticate by mutual TLS. Requests to a member th
 advertise TLS are signed instead (`dynamo.kernel.wire.request_signing`).
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext

@@ -5,8 +5,6 @@ therefore also prove that they have the cluster secret. This is part of the hand
 is sent or received before it, and requests cost nothing extra.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from OpenSSL import SSL

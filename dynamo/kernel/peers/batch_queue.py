@@ -7,8 +7,6 @@ Waiting for the previous batch is too expensive in two cases, in which batches a
 instead: the peer is distant, or reads are waiting for a slow disk.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
@@ -22,7 +20,7 @@ from dynamo.errors import Overloaded, PeerProtocolError
 from dynamo.kernel.interfaces import DISTANT_S
 from dynamo.kernel.quorum.round_trip import MinRttEstimator
 from dynamo.kernel.wire.error_codec import RETRY_REPLY, decode_error
-from dynamo.kernel.wire.message import AnyRequest, PeerReply, PeerRequest, Reply
+from dynamo.kernel.wire.message import AnyRequest, PeerReply, PeerRequest
 from dynamo.kernel.wire.peer_messages import ErrorReply
 
 OPS_MAX = 256
@@ -103,7 +101,7 @@ class BatchQueue:
     """Number of cancellations since cancelled requests were last removed from the queue."""
     _batches: dict[Deferred[Replies], Batch] = attrs.field(factory=dict)
 
-    def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
+    def call[Reply: PeerReply](self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         """Queue a request and return a Deferred for its reply.
 
         Fails with the peer's error, a `PeerFault`, or `Overloaded` if the queue is full. A

@@ -4,8 +4,6 @@ A request costs about as much CPU as encrypting and decrypting a chunk. Batches 
 concurrently, so that the peer can write them in parallel.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, NamedTuple

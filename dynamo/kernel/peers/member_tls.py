@@ -8,8 +8,6 @@ Plaintext is also accepted while a secret is being introduced, or while a member
 TLS (`dynamo.http.optional_tls`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path

@@ -4,8 +4,6 @@ Each feature exports `MESSAGES` from its `messages.py`, and `dynamo.node.message
 Handlers are registered in `LocalReplica.handlers`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dynamo.kernel.wire import control_messages, peer_messages, redundancy_messages, tree_messages

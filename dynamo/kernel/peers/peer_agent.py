@@ -5,8 +5,6 @@ request at a time per connection, with a fully buffered response. It never retri
 caller knows whether a request is idempotent.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

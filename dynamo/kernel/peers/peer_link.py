@@ -3,8 +3,6 @@
 A request without a response raises `PeerFault` and is reported to the failure detector.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

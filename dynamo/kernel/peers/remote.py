@@ -4,8 +4,6 @@ Messages are batched in one queue per `RequestLane` (request class), and chunk w
 queue. Each chunk read is its own request.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
@@ -44,7 +42,6 @@ from dynamo.kernel.wire.message import (
     AnyRequest,
     PeerReply,
     PeerRequest,
-    Reply,
     RequestLane,
 )
 from dynamo.kernel.wire.node_info import NodeInfo
@@ -92,7 +89,7 @@ class RemoteReplica:
         self._chunks_in_flight = 0
         self.latency = self.link.latency
 
-    def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
+    def call[Reply: PeerReply](self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         if op.since > OLDEST and OLDEST <= self._protocol.version_of(self.name) < op.since:
             # Sending it would fail its whole batch.
             return fail(PeerRefused(self.name, "needs an upgrade for this operation"))

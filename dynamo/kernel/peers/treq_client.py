@@ -1,7 +1,5 @@
 """The HTTP client that all `RemoteReplica`s of a node share: treq on a `PeerAgent`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import cached_property, lru_cache
 from typing import Any

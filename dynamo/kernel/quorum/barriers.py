@@ -6,8 +6,6 @@
 - `KeyWatches` detects a change between two checks of a key, which equal results cannot rule out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 

@@ -4,8 +4,6 @@ A tally's `verdict` says whether the quorum is met, pending or out of reach.
 `dynamo.kernel.coordinator` chooses nodes and timeouts. Compare Riak's `riak_kv_put_core`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Set
 from typing import Literal
 

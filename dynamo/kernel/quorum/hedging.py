@@ -5,8 +5,6 @@ follows the latency of the fastest peer that could serve the request, which no s
 Hedges that turn out to be useless have a budget.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Protocol
 

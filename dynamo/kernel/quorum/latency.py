@@ -5,8 +5,6 @@ responses raise it at once, and only time lowers it. A peer that stalls intermit
 slow between its stalls, and one that is avoided is eventually tried again.
 """
 
-from __future__ import annotations
-
 from math import exp2, inf
 
 import attrs

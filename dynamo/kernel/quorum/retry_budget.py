@@ -4,8 +4,6 @@ One failed member can block all requests at once. With a fixed interval, their r
 multiply the load. A spent budget only delays a retry, so that no request fails because of it.
 """
 
-from __future__ import annotations
-
 import attrs
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater

@@ -5,8 +5,6 @@ even the fastest response has queued, and a busy peer would seem distant. Unlike
 makes response times vary, so a period in which they do cannot raise the estimate.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 import attrs

@@ -4,8 +4,6 @@
 queries as few nodes as possible, and another whenever one fails or is slow.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Sequence, Set
 from enum import Enum, auto
 from math import inf

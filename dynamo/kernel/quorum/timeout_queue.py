@@ -4,8 +4,6 @@ Nearly every timeout is cancelled, so individual timers would be wasted heap ope
 durations expire in FIFO order.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

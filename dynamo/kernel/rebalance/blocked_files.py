@@ -1,7 +1,5 @@
 """Names the file that a transfer or a handover waits for, and the commands that end the wait."""
 
-from __future__ import annotations
-
 from shlex import quote
 
 from dynamo.kernel.hosts import host_of, is_first

@@ -12,8 +12,6 @@ may need their space. Nothing is deleted while the old ring drains. A new layout
 Each step counts as in flight, so its deletions commit before this node acknowledges that layout.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress

@@ -8,8 +8,6 @@ or out of the ring. To avoid a deadlock, a ring change does not wait for data th
 member had (`dynamo.kernel.replica.read_dependencies`).
 """
 
-from __future__ import annotations
-
 import itertools
 
 import attrs

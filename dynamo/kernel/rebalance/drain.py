@@ -8,8 +8,6 @@ records at once (`bulk_verification`). Only those that they do not confirm are h
 Deleted buckets come first, because some of their files may belong to a successor bucket.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice

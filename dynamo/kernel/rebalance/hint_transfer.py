@@ -7,8 +7,6 @@ that comes up later gets its own pass.
 The hints remain for normal handoff. A leaving node cannot keep them, so it waits for an owner.
 """
 
-from __future__ import annotations
-
 import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime

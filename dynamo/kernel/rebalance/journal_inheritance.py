@@ -4,8 +4,6 @@ A new disk can then inform a restored peer, also after all older disks are gone.
 and the rounds are marked, so that this peer only sets their versions aside.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

@@ -5,8 +5,6 @@ and asks witnesses about those that no journal has (`record_review`). It then re
 that it has missed, as an empty node does.
 """
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 from random import Random

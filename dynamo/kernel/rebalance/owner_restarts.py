@@ -5,8 +5,6 @@ earlier than any that this member has seen (`dynamo.kernel.wire.commit_watermark
 proof, the directory may come from a snapshot that lacks them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Sequence
 
 import attrs

@@ -11,8 +11,6 @@ member comes up with an older layout, since that member may have written to the 
 A drain also starts over if a pending owner may have lost its copies (`owner_restarts`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import attrs

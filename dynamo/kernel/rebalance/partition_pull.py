@@ -12,8 +12,6 @@ There is no fixed rate limit. The runner throttles between steps and chunks, acc
 load on this node and on the sources. A failed source is retried after a delay.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import suppress
 from math import inf

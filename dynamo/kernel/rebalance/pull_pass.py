@@ -3,8 +3,6 @@
 `dynamo.kernel.rebalance.partition_pull` schedules these passes.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from itertools import chain, filterfalse

@@ -4,8 +4,6 @@ A record that a witness lacks was probably deleted and purged, but may be the la
 So it is set aside: neither served nor erased.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from enum import Enum, auto
 from functools import partial, reduce

@@ -1,7 +1,5 @@
 """Decides whose lack of a record suggests that it was deleted, where no journal can prove that."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 import attrs

@@ -1,7 +1,5 @@
 """Applies the availability rules to this node's buckets and its view of the members."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ a failed fallback. Each such event starts a new *epoch*, in which the trees are 
 comparison is read-only, and runs only on demand, during a redundancy survey.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 

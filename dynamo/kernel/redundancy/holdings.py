@@ -1,7 +1,5 @@
 """Reads which replicas and fragments the local disk stores (its "holdings"). Thread-safe."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

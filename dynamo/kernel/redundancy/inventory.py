@@ -12,8 +12,6 @@ stuck. A member is unverified until its first scan completes. If phase 2 has no 
 is persisted, and reused until the placement or a member's store epoch changes.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """Finds out which members store the replicas and fragments of given files."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import attrs

@@ -3,8 +3,6 @@
 This decides `/readyz`. `availability` says which requests of each bucket fail.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from dynamo.kernel.coordinator.quorum_options import Defaults, resolve_options

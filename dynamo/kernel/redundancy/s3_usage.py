@@ -4,8 +4,6 @@ The S3 port is open in many clusters that never use it, so only requests count a
 pass it on in their redundancy reports. It is kept in memory, because the next request restores it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import ceil, inf
 

@@ -1,7 +1,5 @@
 """Builds this member's redundancy report, and collects all members' reports into a `Survey`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from functools import partial

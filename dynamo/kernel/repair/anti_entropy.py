@@ -9,8 +9,6 @@ would send the same records. A large backlog delays it for as long as it shrinks
 (`dynamo.kernel.replica.incoming_backlog`).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from math import inf

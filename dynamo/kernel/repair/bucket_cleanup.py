@@ -1,7 +1,5 @@
 """Frees the records and chunks of deleted buckets."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

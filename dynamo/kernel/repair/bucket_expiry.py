@@ -3,8 +3,6 @@
 Clocks and thresholds only decide when a purge is proposed. Consensus decides whether it happens.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.errors import DynamoError

@@ -4,8 +4,6 @@
 orphans that it finds, by the rule in `dynamo.kernel.storage.records.unused_chunks`.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from math import inf

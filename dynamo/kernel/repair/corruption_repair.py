@@ -15,8 +15,6 @@ which may only have misread the data. Failed repairs are persisted, so that a re
 them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Any, Protocol

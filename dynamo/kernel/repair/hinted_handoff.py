@@ -8,8 +8,6 @@ Hints for a removed member go to the key's current owners. Those for a deleted b
 except for files that belong to its successor (`isolated_files`).
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Loads or rebuilds the Merkle trees, and flushes the key index."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.kernel.background.task import Task

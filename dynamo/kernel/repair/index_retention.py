@@ -5,8 +5,6 @@ LRU. Once reads miss the cache, this task preloads the index, unless the disk is
 touches index pages in proportion to the node's I/O.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 from collections.abc import Callable

@@ -7,8 +7,6 @@ Nothing moves into an unrelated bucket of the same name, which has other permiss
 stale purge. The files are set aside instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from hashlib import blake2b

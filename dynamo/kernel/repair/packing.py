@@ -5,8 +5,6 @@ them. This task therefore deletes the rows of adjacent pages and reinserts them 
 commit. It runs after the table has grown by a quarter, and only if reads miss the cache.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 import attrs

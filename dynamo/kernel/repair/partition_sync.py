@@ -5,8 +5,6 @@ in-flight writes, each differing key is compared again and merged in both direct
 Keys that fail are left to the next round.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 
@@ -27,7 +25,7 @@ from dynamo.kernel.replica.tree_responder import MerkleTreeResponder
 from dynamo.kernel.ring.recovery import Pair
 from dynamo.kernel.storage.records import key_index
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.kernel.wire.message import PeerRequest, Reply
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.kernel.wire.peer_messages import Inspect, Merge, Read
 from dynamo.kernel.wire.tree_messages import TreeKeys, TreeLevel, TreeRoots, TreeRootsReply
 from dynamo.log import make_logger
@@ -92,7 +90,7 @@ class RepairContext:
             if peer != local_name
         ]
 
-    async def send(self, peer: str, op: PeerRequest[Reply]) -> Reply:
+    async def send[Reply: PeerReply](self, peer: str, op: PeerRequest[Reply]) -> Reply:
         return await self.view.replica(peer).call(op)
 
     async def fetch_roots(self, peer: str, op: TreeRoots) -> TreeRootsReply:

@@ -4,8 +4,6 @@ The check and purge phases list the candidates. Between them, the drain and fenc
 no operation or message carries an older state. See `dynamo.kernel.replica.tombstone_responder`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from random import Random
 from typing import NamedTuple
@@ -33,7 +31,7 @@ from dynamo.kernel.wire.control_messages import (
     TombstoneDrain,
     TombstoneFence,
 )
-from dynamo.kernel.wire.message import PeerRequest, Reply
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.outcomes import gather_results
 
@@ -192,7 +190,9 @@ class PurgeRounds:
     ) -> list[tuple[bool, ...]]:
         return [reply.yes for reply in await self.collect_replies(names, op)]
 
-    async def collect_replies(self, names: Sequence[str], op: PeerRequest[Reply]) -> list[Reply]:
+    async def collect_replies[Reply: PeerReply](
+        self, names: Sequence[str], op: PeerRequest[Reply]
+    ) -> list[Reply]:
         """Return every member's reply in order, or raise the error of the first that has none."""
         replies, errors = await query_members(self.view, self.clock, names, op, REPLY_TIMEOUT_S)
         self._unwritable.update(name for name in errors if isinstance(errors[name], StorageFault))

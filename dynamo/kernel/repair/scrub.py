@@ -6,8 +6,6 @@ pass continues after a restart.
 A corrupt hint retains only a hash of its key, which is matched against the records of that pass.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial

@@ -4,8 +4,6 @@ A pass starts once per period and is paced to finish in half of it. The other ha
 client load and downtime. Times are monotonic. The stored schedule uses the wall clock.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from math import inf

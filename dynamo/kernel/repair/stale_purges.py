@@ -13,8 +13,6 @@ each of these facts tells them apart:
 A bucket whose grace period is still running can be undeleted, so its purge will be a new one.
 """
 
-from __future__ import annotations
-
 import attrs
 import msgspec
 

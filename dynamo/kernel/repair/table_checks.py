@@ -1,7 +1,5 @@
 """Verifies the rows of the tables that hold no records."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from itertools import islice

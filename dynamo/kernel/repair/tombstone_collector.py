@@ -9,8 +9,6 @@ Last-write-wins buckets need two rounds (`dynamo.kernel.storage.records.purge.ne
 same rounds prune long causal contexts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Protocol

@@ -3,8 +3,6 @@
 Index rows have no checksum. Without this check, a flipped bit in one would distort a leaf forever.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import NamedTuple
 

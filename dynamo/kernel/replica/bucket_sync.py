@@ -4,8 +4,6 @@ A table that fits into one message is simply listed. Larger ones are compared ra
 cost depends on their differences. Listing all pages remains for members without an index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from hashlib import blake2b

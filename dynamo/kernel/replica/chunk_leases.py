@@ -7,8 +7,6 @@ Pins are lost at a restart. The store therefore records whether a long transfer 
 that the next process does not sweep the chunks that have already arrived.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import islice

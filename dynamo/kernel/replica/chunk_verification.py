@@ -1,7 +1,5 @@
 """Has a member read chunks against their digests. A merge only checks that their files exist."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dynamo.errors import StorageFault

@@ -4,8 +4,6 @@ Each request reads for a bounded time, and caches its result. The next one conti
 whichever node sends it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby, islice
 

@@ -1,7 +1,5 @@
 """Sends concurrent requests to several members, and collects their responses."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from twisted.internet.defer import Deferred
@@ -9,7 +7,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.quorum.scatter_gather import ScatterGather
-from dynamo.kernel.wire.message import PeerRequest, Reply
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 
 
 async def gather_replies[T](
@@ -23,7 +21,7 @@ async def gather_replies[T](
     return dict(requests.responses), dict(requests.errors)
 
 
-async def query_members(
+async def query_members[Reply: PeerReply](
     view: ClusterView,
     clock: IReactorTime,
     names: Iterable[str],

@@ -4,8 +4,6 @@ A request that was stuck in the network or in a paused process could resurrect a
 has been purged (`dynamo.kernel.quorum.barriers`).
 """
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin

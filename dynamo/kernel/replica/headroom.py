@@ -6,8 +6,6 @@ the node does not own. Client writes, hints, tombstones and the repair of replic
 already has may use the headroom.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ surveys, and purge rounds. They would find key by key what the hints already say
 the cost of delivering them. Declining only postpones work, so a wrong count costs only time.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Protocol
 

@@ -3,8 +3,6 @@
 `LocalReplica.handlers` maps request types to handlers. Other components register theirs at startup.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -42,7 +40,7 @@ from dynamo.kernel.storage.row_summaries import PAGE_CHUNKS
 from dynamo.kernel.storage.state.dot_reservations import DotReserver
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.error_codec import RETRY_REPLY, encode_error
-from dynamo.kernel.wire.message import AnyRequest, PeerReply, PeerRequest, Reply
+from dynamo.kernel.wire.message import AnyRequest, PeerReply, PeerRequest
 
 Handler = Callable[[Any], Any]
 """A request handler. It returns the response directly, or as a Deferred or coroutine."""
@@ -96,7 +94,7 @@ class LocalReplica:
     def is_batching(self) -> bool:
         return False
 
-    def call(self, op: PeerRequest[Reply]) -> Deferred[Reply]:
+    def call[Reply: PeerReply](self, op: PeerRequest[Reply]) -> Deferred[Reply]:
         return maybeDeferred(self.handlers.get(type(op), _reject_unhandled), op)
 
     def handle_batch(self, ops: Sequence[AnyRequest]) -> Replies:

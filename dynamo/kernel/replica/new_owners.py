@@ -4,8 +4,6 @@ A new owner starts empty, and is filled by anti-entropy. Until a partition match
 owners, the new owner's response only counts together with theirs, or reads could miss files.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.kernel.interfaces import ClusterView

@@ -5,8 +5,6 @@ run of ordinary files, only the last one is decoded, and the others are assumed 
 ends as soon as a decoded row is a tombstone or a delete marker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

@@ -6,8 +6,6 @@ deleted, the coordinator requests the gap (`dynamo.kernel.coordinator.node_scan`
 therefore never changes a listing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

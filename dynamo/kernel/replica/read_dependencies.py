@@ -12,8 +12,6 @@ member may hold the only other copy of a write. No read waits for a member that 
 removed. An empty node that does not know its ring yet raises `NotReady`.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Sequence
 

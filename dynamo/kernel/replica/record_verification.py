@@ -1,7 +1,5 @@
 """Serves `RecordsVerify` requests, after which the sender may drop its copies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Serves `Scan` requests: the next records of a bucket, or of one file, in key order."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import attrs

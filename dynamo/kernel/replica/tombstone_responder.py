@@ -14,8 +14,6 @@ change, because a member being removed may return with an older version. The pro
 docs/internals/kernel/tombstones.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 

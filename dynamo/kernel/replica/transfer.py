@@ -4,8 +4,6 @@ Background tasks pass themselves as `pace`, which enables concurrent, throttled 
 chunk reserves memory before it is read.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence

@@ -4,8 +4,6 @@ There is one tree per partition and replication factor (`copies`), because the s
 on both.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 

@@ -5,8 +5,6 @@ appear dead, although they may still write. Each source therefore withholds its 
 it rejects the old layout, and has committed the writes that it already accepted.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import attrs

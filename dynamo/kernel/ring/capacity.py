@@ -6,8 +6,6 @@ replicas are spread evenly over zones. Any excess is redistributed by weight.
 All nodes must agree, so only exactly rounded floating-point operations are used.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ A host divides its partitions exactly by disk size, because the cluster is full 
 is. Rendezvous hashing limits data movement when a disk is added or removed.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Collection, Sequence

@@ -4,8 +4,6 @@ A k+m scheme uses the first k+m hosts of a ranking, but `placement` caps only th
 owners. Rings with `RingMember.balances_fragments` also cap the load for each greater width.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from math import ceil

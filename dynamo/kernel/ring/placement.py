@@ -14,8 +14,6 @@ Caps follow Mirrokni, Thorup and Zadimoghaddam, "Consistent hashing with bounded
 integers and exactly rounded floating-point operations are used, so all machines agree.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Sequence
 from math import ceil, floor, inf, sqrt

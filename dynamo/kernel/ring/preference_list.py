@@ -8,8 +8,6 @@ A listing needs R responses for every partition, so `covering_nodes` picks a sma
 owners. Fallbacks lack older data, and are used only if fewer than R owners are healthy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence, Set
 from functools import cached_property
 from typing import NamedTuple

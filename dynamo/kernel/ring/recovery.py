@@ -8,8 +8,6 @@ after the loss. Until then, the node's response to a read counts only together w
 uses monotonic time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 

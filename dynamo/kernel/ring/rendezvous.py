@@ -13,8 +13,6 @@ Two things differ from the textbook:
   machines.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 from array import array

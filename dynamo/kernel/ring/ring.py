@@ -8,8 +8,6 @@ A ring is a pure function of its members (`dynamo.kernel.ring.placement`). Membe
 stay in it, and requests skip them (`dynamo.kernel.ring.preference_list`).
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import cache, lru_cache, partial

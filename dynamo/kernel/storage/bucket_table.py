@@ -5,8 +5,6 @@ purged buckets are read from disk when they are asked for (`dynamo.kernel.storag
 Changes take effect once committed.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator
 from functools import partial

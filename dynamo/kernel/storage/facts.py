@@ -1,7 +1,5 @@
 """Reads and writes *facts*: individual checksummed values in table `meta`."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from dynamo.errors import Corrupt

@@ -5,8 +5,6 @@ keeps maps and versions sorted. LMDB has no checksums, so rows carry a CRC-32 ov
 and content, which detects both corrupt and misplaced rows.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterable

@@ -8,8 +8,6 @@ The summary is an extra field of the encoded `Record`. Every update of the row r
 it, so it is never stale. If it is missing or corrupt, the whole row is decoded.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_left, bisect_right
 from itertools import pairwise

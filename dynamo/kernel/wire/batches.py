@@ -5,8 +5,6 @@ each of them, in the same order. Between members, both also carry the sender's `
 request fails, its reply is an `ErrorReply`, and the others are not affected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import reduce
 from operator import or_

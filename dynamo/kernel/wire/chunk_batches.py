@@ -4,8 +4,6 @@ The body is a four-byte header length, a header that lists the chunks, and their
 can thus store each chunk as it arrives. The response has one HTTP status per chunk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -8,8 +8,6 @@ Such a node must not resume its stored counters, because it would reissue dots (
 It has also lost acknowledged writes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from itertools import takewhile

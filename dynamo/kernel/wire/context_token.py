@@ -5,8 +5,6 @@ keyed BLAKE2b (RFC 7693) over the context, bucket id and key. It stops clients f
 counters, which would persist forever because a merge keeps the maximum.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib

@@ -1,7 +1,5 @@
 """Converts exceptions to inter-node error replies and back."""
 
-from __future__ import annotations
-
 from dynamo.errors import (
     BucketExists,
     Corrupt,

@@ -5,8 +5,6 @@ signs its own certificate with that CA, so there are no files to distribute. Cer
 until 2120, so that a member with a wrong clock can still connect.
 """
 
-from __future__ import annotations
-
 import hashlib
 from datetime import UTC, datetime
 

@@ -4,8 +4,6 @@
 tag of a deleted message is never used again. docs/internals/protocol.md lists all messages.
 """
 
-from __future__ import annotations
-
 from typing import Any, ClassVar, get_args
 
 import attrs

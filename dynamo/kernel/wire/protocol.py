@@ -4,8 +4,6 @@ Each change that the last release would misread gets a new number. CONTRIBUTING.
 Guard a feature with a constant that is named after it, and delete both when `OLDEST` reaches it.
 """
 
-from __future__ import annotations
-
 import re
 
 from dynamo.text.releases import OLDEST_RELEASE

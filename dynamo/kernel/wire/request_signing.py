@@ -5,8 +5,6 @@ body. It is rejected if the MAC is wrong or the timestamp is more than `FRESH_S`
 includes the receiver's time, so that a sender with a skewed clock can sign again.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ A proof is one MAC for each secret that its sender accepts. The MAC covers keyin
 connection (RFC 8446 §7.5) and the sender's role, so it cannot be replayed, relayed or reflected.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Sequence
 

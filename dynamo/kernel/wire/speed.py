@@ -1,7 +1,5 @@
 """Process and disk latency, as reported to other members (`dynamo.ops.speed`)."""
 
-from __future__ import annotations
-
 import msgspec
 
 OVERLOADS = ("starved", "throttled", "backlog")

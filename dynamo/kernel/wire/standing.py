@@ -6,8 +6,6 @@ that purge: it is a snapshot, a copy or a replaced disk, and may hold files that
 *outdated*. The proof is in docs/internals/kernel/tombstones.md.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 BOOTS_MAX = 2

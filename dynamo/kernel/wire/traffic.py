@@ -1,7 +1,5 @@
 """Derives request rate and latency from samples of the cumulative metrics counters."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 

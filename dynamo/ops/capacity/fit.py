@@ -3,8 +3,6 @@
 Sizes assume that files are spread evenly over the partitions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

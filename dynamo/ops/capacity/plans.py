@@ -1,7 +1,5 @@
 """Estimates what each disk holds after a change of the ring, or of a replication factor."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from functools import lru_cache

@@ -5,8 +5,6 @@ rate to its peers. The cluster is full as soon as one disk is, because the ring 
 fixed share of new files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 

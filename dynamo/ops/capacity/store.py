@@ -3,8 +3,6 @@
 The history is one `meta` row of at most 3 kB. It is only advisory, and is reset if corrupt.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 

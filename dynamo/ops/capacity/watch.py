@@ -1,7 +1,5 @@
 """Capacity monitoring: periodic samples, `GET /v1/room` and the capacity metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 
 import attrs

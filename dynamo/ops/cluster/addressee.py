@@ -1,7 +1,5 @@
 """Keeps a load balancer from delivering a request for one node to another."""
 
-from __future__ import annotations
-
 from urllib.parse import unquote
 
 from dynamo.errors import OperationRefused

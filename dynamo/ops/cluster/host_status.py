@@ -1,7 +1,5 @@
 """Aggregates the statuses of a host's processes into one host status."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import attrs

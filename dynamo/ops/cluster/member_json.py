@@ -1,7 +1,5 @@
 """The JSON representation of nodes in `GET /v1/cluster` and `GET /v1/events`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Any, Literal
 

@@ -1,7 +1,5 @@
 """The API for operators: health, metrics, members, and the replicas of a key."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial, reduce
 

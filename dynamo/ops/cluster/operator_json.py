@@ -1,7 +1,5 @@
 """The response types of `dynamo.ops.cluster.operator_api`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Literal
 

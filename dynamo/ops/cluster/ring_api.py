@@ -4,8 +4,6 @@ A plan computes a whole ring, which takes many seconds for a thousand nodes. Pla
 a thread, one at a time.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from math import inf

@@ -4,8 +4,6 @@ In a large ring, each row represents several partitions and shows the one with t
 The response and its ETag therefore also depend on member liveness.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 

@@ -4,8 +4,6 @@ An evicted member is outside the ring, but keeps its name and its data, and may 
 to the cluster until an operator removes it. `dynamo.cli_support.roster` is for commands.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from dynamo.errors import NoSuchMember, OperationRefused

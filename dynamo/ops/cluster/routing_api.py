@@ -1,7 +1,5 @@
 """`GET /v1/buckets/BUCKET/ring`: what a client needs to send a request directly to an owner."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 import attrs

@@ -1,14 +1,12 @@
 """Sends a request to all live members, and reports which members did not reply and why."""
 
-from __future__ import annotations
-
 import msgspec
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import DynamoError, PeerFault
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.replica.fan_out import query_members
-from dynamo.kernel.wire.message import PeerRequest, Reply
+from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.ops.cluster.roster import describe_absence, list_all_members
 
 
@@ -24,7 +22,7 @@ def estimate_reply_count(view: ClusterView) -> int:
     return max(len(view.ring.members), 1)
 
 
-async def query_all_members(
+async def query_all_members[Reply: PeerReply](
     view: ClusterView,
     clock: IReactorTime,
     request: PeerRequest[Reply],

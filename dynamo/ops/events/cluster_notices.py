@@ -3,8 +3,6 @@
 The log is in memory. After a restart it contains only what other nodes still report.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 

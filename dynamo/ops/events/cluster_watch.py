@@ -5,8 +5,6 @@ differences. This is cheap if few members changed. Members report statistics onl
 each poll also queries one host.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

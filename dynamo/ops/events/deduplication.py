@@ -1,7 +1,5 @@
 """Deduplicates notices that several processes of one host report."""
 
-from __future__ import annotations
-
 import re
 
 from dynamo.bounds import BoundedMap

@@ -5,8 +5,6 @@ event replaces the previous state of the same subject. So the log stays small, a
 reconnecting client receives each current state once.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 import attrs

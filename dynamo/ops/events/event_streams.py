@@ -5,8 +5,6 @@ polls the state once and sends every client the events it has not seen. A client
 is skipped and catches up from the log later, so nothing is buffered for it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The API for streaming and listing cluster events."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Notices for the start and end of ring changes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """The route `/v1/cluster/health`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Literal
 

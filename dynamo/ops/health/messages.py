@@ -1,7 +1,5 @@
 """Peer messages for gathering the health of all nodes."""
 
-from __future__ import annotations
-
 from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
 from dynamo.ops.problems.rules.snapshot import TimedProblem
 

@@ -5,8 +5,6 @@ host is asked during the check, and silence counts as no. The last node to fill 
 that the others are full, and stays, however stale its other knowledge of them is.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Reports this host's health to other nodes, and gathers theirs. Nothing is sent unasked."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """The problems of a node, as JSON."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 import attrs

@@ -1,7 +1,5 @@
 """Reports a store that collides with this one, and the ways out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dynamo.kernel.hosts import host_of

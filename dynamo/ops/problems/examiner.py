@@ -1,7 +1,5 @@
 """Collects the state of a node's disk, peers and tasks as input for the problem rules."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterable
 from typing import Protocol

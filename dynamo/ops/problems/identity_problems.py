@@ -1,7 +1,5 @@
 """Reports doubts about data directories, and contact with other clusters."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import attrs

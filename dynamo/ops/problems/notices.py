@@ -1,7 +1,5 @@
 """Notices for problems that appear or are resolved."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from dynamo.kernel.events import Notice

@@ -5,8 +5,6 @@ metrics evaluate the rules on demand. A check that raises an error becomes the p
 `check_failed`, and the others still run.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Detects background tasks that have stopped making progress."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import attrs

@@ -1,7 +1,5 @@
 """The route `/v1/redundancy`."""
 
-from __future__ import annotations
-
 import attrs
 import msgspec
 from msgspec import UNSET, UnsetType

@@ -1,7 +1,5 @@
 """Derives problems and their remedies from a redundancy survey."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 from shlex import quote
 

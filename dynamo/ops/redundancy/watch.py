@@ -3,8 +3,6 @@
 A survey queries every member, so it runs only on request or while the cluster may be degraded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from math import inf
 

@@ -1,7 +1,5 @@
 """Runs the periodic disk check, and tells a hung disk from a check that waits behind other work."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.internet.interfaces import IReactorTime
 

@@ -4,8 +4,6 @@ A periodic timer (a *beat*) measures the delay that a request would see. A busy 
 late timers, but uses CPU meanwhile. Only delay that its CPU use cannot explain is *lost* time.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Sequence
 from statistics import median

@@ -1,7 +1,5 @@
 """Measures this process's timer delays, disk sync latency and round-trip times to peers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import inf
 from typing import Any

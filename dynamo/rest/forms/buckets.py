@@ -1,7 +1,5 @@
 """The form routes `/create/bucket/` and `/delete/bucket/`."""
 
-from __future__ import annotations
-
 import attrs
 import msgspec
 

@@ -1,7 +1,5 @@
 """The download route `/file/{bucket}/{key}`, whose URL `/read/file/` returns."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.errors import NoSuchFile

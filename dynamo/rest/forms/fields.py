@@ -1,7 +1,5 @@
 """Field parsing and responses shared by the form routes."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Literal
 

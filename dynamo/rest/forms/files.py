@@ -1,7 +1,5 @@
 """The form routes that create, update, delete and read a file."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import ExitStack
 from functools import partial

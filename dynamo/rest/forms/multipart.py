@@ -5,8 +5,6 @@ next. Backpressure keeps memory use constant for files of any size. The part cou
 size are limited.
 """
 
-from __future__ import annotations
-
 import re
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Mapping

@@ -1,7 +1,5 @@
 """The form route `/status/`, which reports the nodes that are up."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import attrs

@@ -5,8 +5,6 @@ only after the whole form is parsed, so a truncated form stores nothing. Otherwi
 staged, and written once the form is complete.
 """
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 
 import attrs

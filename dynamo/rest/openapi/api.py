@@ -1,7 +1,5 @@
 """Serves `/openapi.json`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

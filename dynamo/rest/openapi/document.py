@@ -1,7 +1,5 @@
 """Builds the OpenAPI document from Klein apps."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from http import HTTPStatus

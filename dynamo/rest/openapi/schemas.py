@@ -1,7 +1,5 @@
 """The JSON Schemas of msgspec types, with the docstrings of their fields."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

@@ -4,8 +4,6 @@ HTTP libraries shorten `/v1/buckets/BUCKET/objects/..` to the bucket's own path.
 bucket needs something that no request for a file has: the method PATCH, or a parameter.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import attrs

@@ -5,8 +5,6 @@ an idempotency key holds for one method, so a client whose proxy rejects the bod
 request as single deletes.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import attrs

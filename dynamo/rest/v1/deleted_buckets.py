@@ -1,7 +1,5 @@
 """Deleted buckets whose data is retained, under `/v1/deleted-buckets`."""
 
-from __future__ import annotations
-
 import re
 
 import attrs

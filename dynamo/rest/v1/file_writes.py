@@ -1,7 +1,5 @@
 """The request and the response of the `/v1` routes that store a file."""
 
-from __future__ import annotations
-
 import msgspec
 
 from dynamo.errors import PreconditionFailed, ResultReplaced, TooManyVersions

@@ -1,7 +1,5 @@
 """Store, read and delete a file under `/v1`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """Carries a file's tags and encryption over to its new content, in the same write."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec.structs import replace

@@ -3,8 +3,6 @@
 A signature covers the whole query, so the holder of a presigned URL cannot change them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Paginated file listings: `GET /v1/buckets/{bucket}/objects`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

@@ -1,7 +1,5 @@
 """A simulated client that sends requests, verifies response bodies and records the results."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

@@ -4,8 +4,6 @@ Each client has its own machine, and caches the last causal context of each key,
 first if a write needs one. Operations beyond a client's concurrency limits are skipped.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

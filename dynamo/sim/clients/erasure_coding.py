@@ -3,8 +3,6 @@
 These runs use tiny chunks, so that files with several stripes are cheap.
 """
 
-from __future__ import annotations
-
 from random import Random
 
 import attrs

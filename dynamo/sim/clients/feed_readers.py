@@ -1,7 +1,5 @@
 """Simulated change feed consumers, which request each page from a random node."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

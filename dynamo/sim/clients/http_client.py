@@ -3,8 +3,6 @@
 It never retries by itself: the caller must know that an unanswered request may have been executed.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import attrs

@@ -1,7 +1,5 @@
 """Counts the clients' requests and writes them to the trace, before the oracle checks them."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from dynamo.sim.world.history import (

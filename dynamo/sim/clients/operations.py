@@ -1,7 +1,5 @@
 """Implements each client operation: sends its requests, and checks and records the responses."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from typing import Any
 

@@ -5,8 +5,6 @@ milliseconds, so random faults would rarely hit one. Races are therefore also sc
 planned faults, and some add their own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

@@ -1,7 +1,5 @@
 """Builds the HTTP requests of the simulated clients."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from urllib.parse import quote, urlencode
 

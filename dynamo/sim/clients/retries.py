@@ -8,8 +8,6 @@ The plans also delete versions by id, and resend acknowledged writes both inside
 idempotency window.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import Any

@@ -5,8 +5,6 @@ ones. Writes to keys under "c/" always carry a causal context or are creates, so
 exactly what they supersede. Other keys also receive blind writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import Any

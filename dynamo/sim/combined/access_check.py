@@ -1,7 +1,5 @@
 """Sends the requests that the acknowledged settings forbid, and expects refusals (I32)."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.sim.clients.http_client import request_bytes

@@ -4,8 +4,6 @@ No question depends on wording. Problems have codes, subjects and commands. The 
 change are only text, so they are searched for names, and for messages that the product exports.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 

@@ -4,8 +4,6 @@ A list carries no contexts. So its effect is only certain with a strict quorum w
 not changed. In all other cases its files become uncertain.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

@@ -4,8 +4,6 @@ Before it replaces or deletes a write, it reads that write through the same node
 supersedes exactly that write, in every kind of bucket and whatever the clocks show.
 """
 
-from __future__ import annotations
-
 from base64 import b64encode
 from collections import Counter
 from hashlib import md5

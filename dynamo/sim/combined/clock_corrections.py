@@ -1,7 +1,5 @@
 """Draws clocks that are wrong by a day, and overwrites before and after their correction."""
 
-from __future__ import annotations
-
 from random import Random
 
 import attrs

@@ -4,8 +4,6 @@ A member's data is erased as soon as the cluster permits: once its removal passe
 check, or it has left the ring.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from math import inf

@@ -1,7 +1,5 @@
 """Checks which stores stay apart until the operator acts (I35), and takes a way out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import permutations
 from math import inf

@@ -1,7 +1,5 @@
 """Sends the operator's commands in a combined run. None uses `force` or `accept_loss`."""
 
-from __future__ import annotations
-
 import attrs
 import msgspec
 

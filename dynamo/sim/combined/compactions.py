@@ -1,7 +1,5 @@
 """Draws databases with unused space, and faults that interrupt their compaction."""
 
-from __future__ import annotations
-
 from random import Random
 
 import attrs

@@ -4,8 +4,6 @@ Each bucket gets a file in each partition. The comparison holds only after the f
 so its steps belong to a preset whose faults last.
 """
 
-from __future__ import annotations
-
 import re
 
 from dynamo.sim.combined.commands import CommandRunner

@@ -1,7 +1,5 @@
 """Restores, unmounts, copies and moves the data directories of a combined run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import count

@@ -3,8 +3,6 @@
 A loss is excused only if a fault has itself taken the last copy off the drives.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager

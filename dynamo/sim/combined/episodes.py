@@ -1,7 +1,5 @@
 """Draws the steps of a combined run. Each feature adds episodes, which overlap at random."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from random import Random
 

@@ -1,7 +1,5 @@
 """Injects the faults of processes, links and disks into a combined run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from random import Random

@@ -1,7 +1,5 @@
 """Compares what a healthy cluster serves and stores with what it has acknowledged."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from urllib.parse import quote

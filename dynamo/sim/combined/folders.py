@@ -1,7 +1,5 @@
 """The disk list and the mount points of a simulated host."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Checks that no store is founded while a seed of a founder has one, or is silent (I36)."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.kernel.hosts import is_first

@@ -4,8 +4,6 @@ The drives cannot show this afterwards: a round may expire in the commit that st
 disk's journal has a gap without having dropped anything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """What the cluster has acknowledged to its users: writes, deletes and settings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from enum import Enum
 from math import inf

@@ -1,7 +1,5 @@
 """Decides which reports of damage concern only the writes that a fault has destroyed (I15)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from math import inf
 

@@ -1,7 +1,5 @@
 """The steps of the operator's mistakes, and of the attempts to undo them."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Iterable
 from typing import Any
 

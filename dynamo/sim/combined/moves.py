@@ -6,8 +6,6 @@ acknowledged, or once `DurabilityChecker` sees that the source is deleted. The l
 which version is current, so that is checked here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from math import inf
 from random import Random

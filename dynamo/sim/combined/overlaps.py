@@ -1,7 +1,5 @@
 """Records which faults, commands and features were in effect at the same time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Set
 from itertools import combinations
 from math import inf

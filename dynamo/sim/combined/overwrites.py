@@ -1,7 +1,5 @@
 """Overwrites and creates files, and checks the order and the dates of their versions (I34)."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.internet.defer import Deferred, gatherResults
 

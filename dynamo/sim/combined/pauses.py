@@ -1,7 +1,5 @@
 """Draws pauses of a host during copies, completions and versioned reads."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from random import Random
 

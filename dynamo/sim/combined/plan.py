@@ -4,8 +4,6 @@ Each seed enables a random subset of the features, because some mask the bugs th
 (swarm testing, Groce et al., ISSTA 2012). A preset enables a fixed one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from random import Random
 

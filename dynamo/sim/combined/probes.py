@@ -1,7 +1,5 @@
 """Files outside the ledger, whose requests show whether a bucket is available."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import count
 

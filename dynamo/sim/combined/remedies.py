@@ -4,8 +4,6 @@ The operator fixes a fault only if it exists and the cluster reports it. A chang
 nothing, reports the wrong cause or ignores the fix therefore times out.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from functools import partial

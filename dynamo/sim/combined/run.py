@@ -1,7 +1,5 @@
 """Executes a combined run: store files, apply the steps, follow the advice, check the result."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from hashlib import sha256

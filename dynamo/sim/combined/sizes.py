@@ -1,7 +1,5 @@
 """Shrinks the product's batches, pages and journals, so that a few files cross every boundary."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager

@@ -3,8 +3,6 @@
 It is the last check of a run, and has its own random numbers, so it affects no other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from random import Random
 

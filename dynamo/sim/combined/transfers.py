@@ -4,8 +4,6 @@ The ledger has all these writes, so the checks of durability, redundancy and spa
 It does not know which version is current, so strict reads and listings are checked here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reads from the drives which writes can be recovered, independently of the nodes' own logic."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from itertools import combinations

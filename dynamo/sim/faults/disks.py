@@ -4,8 +4,6 @@ Bit flips, wipes and rollbacks destroy data. They are confined to one node until
 recovered, since no store could survive the loss of every replica.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from random import Random

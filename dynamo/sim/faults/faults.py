@@ -5,8 +5,6 @@ expose (swarm testing, Groce et al., ISSTA 2012). Faults overlap in most plans, 
 before the final checks.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import count

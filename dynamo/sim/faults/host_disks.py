@@ -4,8 +4,6 @@ Like `dynamo disk`, this only edits a host's disk list. The host's primary proce
 `SimulatedSupervisor` do the rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

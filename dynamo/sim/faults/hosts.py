@@ -4,8 +4,6 @@ Plans are generated per host; `to_multiprocess_plan` then assigns each request t
 each fault to a process or a whole host. A `SimulatedSupervisor` manages the non-primary processes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 

@@ -4,8 +4,6 @@ Faults on a link may overlap, so its state is always recomputed from its baselin
 faults.
 """
 
-from __future__ import annotations
-
 from twisted.internet.error import ConnectionLost
 
 from dynamo.sim.world.network import Link

@@ -1,7 +1,5 @@
 """The interface between the fault injectors and `dynamo.sim.oracle.oracle.Oracle`."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from dynamo.kernel.ring.layout.layout import Layout

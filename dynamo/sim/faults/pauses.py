@@ -6,8 +6,6 @@ other nodes. When the node resumes, the stale requests must not undo those chang
 The same workload accompanies gray failures: a blocked port or a completely full disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import count
 from random import Random

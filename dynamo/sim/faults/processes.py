@@ -4,8 +4,6 @@ While one fault holds a node down, no other may start or stop it. Afterwards the
 with retries, as by a service manager.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from dynamo.sim.world.plan import PlannedFault

@@ -5,8 +5,6 @@ each HTTP request until it is accepted or its planned duration expires. An accep
 continues by itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

@@ -4,8 +4,6 @@ Bugs in hinted handoff and ring changes usually need several events in a specifi
 therefore repeat a scenario, with random variations, instead of using independent faults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs seeds of `dynamo.sim.mirrors.scenario`. The exit status is 1 if any fails."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections import Counter

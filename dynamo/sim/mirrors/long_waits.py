@@ -8,8 +8,6 @@ The longest wait exceeds each period after which a mirror or its source forgets 
     7 days    the backoff of a rejected file
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from random import Random

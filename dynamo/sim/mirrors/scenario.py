@@ -9,8 +9,6 @@
 - A delete is delivered or reported as a gap, however long it waits (`long_waits`).
 """
 
-from __future__ import annotations
-
 import gc
 from collections import Counter
 from collections.abc import Callable

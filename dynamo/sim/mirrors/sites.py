@@ -1,7 +1,5 @@
 """Two clusters in one simulated world, with client and operator helpers for each."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from urllib.parse import quote

@@ -4,8 +4,6 @@ There is no grace period: a node counts as up as soon as it reports ready. Netwo
 faults, pauses and ring changes suspend the check.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.kernel.hosts import host_of

@@ -1,7 +1,5 @@
 """Final check that each bucket's state reflects its last creation or deletion."""
 
-from __future__ import annotations
-
 from dynamo.kernel.storage.records import set_aside
 from dynamo.sim.clients.workload import BUCKETS
 from dynamo.sim.oracle import causality

@@ -8,8 +8,6 @@
 - Re-executing any other write later has no effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from math import inf
 

@@ -4,8 +4,6 @@ Otherwise a power cut could leave a record without its body. Only new references
 older chunks may have been corrupted by a fault.
 """
 
-from __future__ import annotations
-
 from collections.abc import Set
 
 from dynamo.sim.world.disk import SimulatedDrive

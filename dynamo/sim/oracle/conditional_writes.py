@@ -1,7 +1,5 @@
 """Checks that buckets with conditional writes are linearizable (I19)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import attrs

@@ -1,7 +1,5 @@
 """The oracle's decoded shadow copy of a drive, and helpers for comparing records."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.kernel.model.bucket import Bucket

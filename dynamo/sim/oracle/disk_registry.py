@@ -4,8 +4,6 @@ A dot identifies one write (I5), each attempt has one dot (I11), records never l
 (I7), and no node drops data that is still needed (I3, I7, I16).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from copy import copy

@@ -1,7 +1,5 @@
 """Final check that large versions are erasure-coded, with no surplus replica or fragment (I25)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dynamo.features.erasure_coding.rules.placement import CodePlan

@@ -1,7 +1,5 @@
 """Final check of the changes that feed readers received (I21)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 

@@ -4,8 +4,6 @@ A version counts as erasure-coded once any disk has set its `coded` flag. Fragme
 still count until the cluster has recovered, since nodes cannot detect the loss immediately.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from itertools import combinations
 from typing import Any, Protocol

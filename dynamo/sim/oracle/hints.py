@@ -4,8 +4,6 @@ When a hint is deleted, its target must have the causal context for which it was
 target no longer owns the key, each current owner must have that context, or a pending hint.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

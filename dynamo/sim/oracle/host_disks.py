@@ -1,7 +1,5 @@
 """Checks that the ring follows each host's configured disk list (I20)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dynamo.kernel.hosts import host_of, member_name

@@ -1,7 +1,5 @@
 """Invariants: each checks a guarantee in docs/reference/consistency.md, or its premises."""
 
-from __future__ import annotations
-
 import attrs
 
 

@@ -4,8 +4,6 @@ It uses the search of Wing and Gong (1993) with memoization (Lowe, 2017). The fi
 register that holds a write id or `ABSENT`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from math import inf
 from typing import Literal

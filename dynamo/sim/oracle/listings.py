@@ -1,7 +1,5 @@
 """Final check that listings and object counts agree with reads (I12)."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 from itertools import cycle, product

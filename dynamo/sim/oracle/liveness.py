@@ -1,7 +1,5 @@
 """Tracks whether all nodes are running and consider each other up, as some guarantees require."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

@@ -5,8 +5,6 @@ are compared about once a second, even across partitions. Trees lag behind commi
 requires the same two records in consecutive checks, on nodes that are neither paused nor slow.
 """
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import attrs

@@ -5,8 +5,6 @@ oracle = Oracle(world, history, tally, clients)  # before any node starts
 oracle.settle()  # the final checks, after all faults are healed
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from dynamo.kernel.ring.layout.layout import Layout

@@ -5,8 +5,6 @@ are forwarded to them. Everything stored by then must have arrived when reads sw
 that was down is checked once it reports that it has caught up.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Protocol
 

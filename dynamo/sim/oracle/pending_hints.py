@@ -3,8 +3,6 @@
 The checks run during a partition and right after it heals, with the default R and with R=1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 

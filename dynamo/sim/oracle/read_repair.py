@@ -4,8 +4,6 @@ With hinted handoff and anti-entropy paused, diverged keys are read with R=N. A 
 owner must have the merged record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import cycle
 

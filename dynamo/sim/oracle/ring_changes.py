@@ -4,8 +4,6 @@ A layout stored on any drive is decided, so all drives must agree on each versio
 leaves, its data must exist on other drives, unless it was removed while down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import attrs

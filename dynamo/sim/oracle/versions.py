@@ -1,7 +1,5 @@
 """Checks that versioned buckets retain every object version until it is deleted (I23)."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from dynamo.kernel.model.formats.versions import NULL, version_id_of

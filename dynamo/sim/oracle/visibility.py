@@ -4,8 +4,6 @@ A version stored on all owners must be visible with any R; `VersionArrivalTracke
 that holds. `DataLossTracker` records unavoidable data loss, which the oracle exempts.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Simulated TCP connection setup: listening ports, connectors and the handshake."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

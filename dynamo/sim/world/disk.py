@@ -5,8 +5,6 @@ scheduled calls instead of threads. `memory_tables` and `disk_chunks` define wha
 a power cut. All randomness comes from the drive's `rng`, so runs are reproducible.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Set

@@ -7,8 +7,6 @@ The model follows Pillai et al., "All file systems are not created equal" (2014)
 - A power cut tears files whose data was not synced, and may leave temporary files.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence

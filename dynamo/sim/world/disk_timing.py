@@ -5,8 +5,6 @@ Deferreds of a dead process stay referenced, because garbage collection would ru
 that a killed process never reaches.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """In-memory `Engine` implementations for the simulator and for tests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any

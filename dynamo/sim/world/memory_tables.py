@@ -7,8 +7,6 @@ flight.
 Snapshots save only overwritten rows, so the cost of a commit does not depend on table size.
 """
 
-from __future__ import annotations
-
 import weakref
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Short descriptions of network messages for the trace."""
 
-from __future__ import annotations
-
 import zlib
 
 from dynamo.errors import DynamoError

@@ -1,7 +1,5 @@
 """A simulated drive that reports its free space and its errors, and can have read errors."""
 
-from __future__ import annotations
-
 import random
 from typing import Any, cast
 

@@ -4,8 +4,6 @@ Faults act on links. Datagrams may be lost; TCP data is only delayed, until the 
 after `TCP_TIMEOUT_S`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from random import Random
 from typing import Any, Literal, Protocol

@@ -1,7 +1,5 @@
 """A production node with its internals exposed, for the oracle and for tests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from dynamo.kernel.assembly.cluster import ClusterParts

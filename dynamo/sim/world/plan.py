@@ -4,8 +4,6 @@ It is generated in advance, so a failing plan can be minimized (`dynamo.sim.shri
 The network, disks and nodes make their random choices during the run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from math import inf
 from random import Random

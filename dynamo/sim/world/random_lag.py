@@ -1,7 +1,5 @@
 """Replaces a node's guess of which hosts lag by a random one, on which no result may depend."""
 
-from __future__ import annotations
-
 from random import Random
 
 from dynamo.kernel.coordinator.replica_lag import LaggingHosts, LagTracker

@@ -1,7 +1,5 @@
 """A simulated Twisted reactor: timers, TCP, UDP, `callFromThread` and name resolution."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

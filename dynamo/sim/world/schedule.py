@@ -4,8 +4,6 @@ Time is constant during a call, then jumps to the next one. Ties run in scheduli
 makes runs deterministic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from heapq import heapify, heappop, heappush
 from itertools import count

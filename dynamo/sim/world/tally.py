@@ -1,7 +1,5 @@
 """The results of the oracle's checks: how often each invariant was tested, and its violations."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import attrs

@@ -7,8 +7,6 @@
 - Close, half-close, abort and producers behave as in `twisted.internet.tcp`.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.address import IPv4Address

@@ -4,8 +4,6 @@ Writes within one event form a segment, which may be split in transit. On a bloc
 wait until `TCP_TIMEOUT_S`; on a full receive buffer, they wait indefinitely.
 """
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 from twisted.internet.error import ConnectionLost

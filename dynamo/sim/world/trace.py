@@ -3,8 +3,6 @@
 The hash of all lines shows whether two runs were the same.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable
 

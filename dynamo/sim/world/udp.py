@@ -1,7 +1,5 @@
 """Simulated UDP ports. Links may delay, drop, duplicate or reorder datagrams."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -14,8 +14,6 @@ A node can terminate in three ways:
 Each process of a host is modelled as a separate machine and disk, so that it can fail alone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from copy import deepcopy
 from functools import partial

@@ -1,7 +1,5 @@
 """Builds identity policies and MinIO exports for tests."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

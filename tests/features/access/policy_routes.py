@@ -1,7 +1,5 @@
 """Every way to perform each action, and the condition values that each way must have."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Access control of the API port: every route with every kind of client."""
 
-from __future__ import annotations
-
 import base64
 from functools import cache, wraps
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The preparations of a cluster for access keys."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial

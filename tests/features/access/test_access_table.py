@@ -1,7 +1,5 @@
 """The index of access keys and grants follows the entries of the bucket table."""
 
-from __future__ import annotations
-
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,

@@ -1,7 +1,5 @@
 """Canned ACLs, and what an ACL says about itself."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.access.rules.acl import (

@@ -1,7 +1,5 @@
 """A misspelled action allows nothing, and is found in the source even if no test runs its line."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections import defaultdict

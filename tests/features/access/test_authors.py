@@ -1,7 +1,5 @@
 """Each version knows who has made it, whichever way it came."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

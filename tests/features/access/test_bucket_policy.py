@@ -1,7 +1,5 @@
 """Bucket policies: what they allow and deny, and what is refused instead of ignored."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Access to a bucket and its files: rights, policies, ACLs and the settings that limit them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

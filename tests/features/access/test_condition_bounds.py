@@ -1,7 +1,5 @@
 """The comparisons of policy conditions, and the variables in policy strings."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.access.rules.patterns import bind_variable, fill_variables, strip_from_wildcard

@@ -1,7 +1,5 @@
 """The values that condition keys have in an operation."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """CORS rules: which web pages may use a bucket."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

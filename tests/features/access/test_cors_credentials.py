@@ -1,7 +1,5 @@
 """Under `/v1`, no response lets a page of another origin use the browser's remembered password."""
 
-from __future__ import annotations
-
 from tests.features.access.test_rest_cors import ALLOWED, SITE, allow
 from tests.support.linked_store import LinkedStore
 

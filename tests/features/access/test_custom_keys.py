@@ -1,7 +1,5 @@
 """Keys with a chosen id and secret, rights in all buckets, and the rotation of a secret."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """The pure decision: how policies combine, prefixes, and the operations that S3 lacks."""
 
-from __future__ import annotations
-
 import json
 from itertools import product
 

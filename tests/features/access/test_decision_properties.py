@@ -1,7 +1,5 @@
 """Properties that hold for all policies."""
 
-from __future__ import annotations
-
 import json
 
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """Who can use a bucket: the report agrees with the decisions on real requests."""
 
-from __future__ import annotations
-
 import json
 from itertools import product
 

@@ -1,7 +1,5 @@
 """The examples of the guide to access control, taken from the page itself."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

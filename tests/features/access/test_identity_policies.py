@@ -1,7 +1,5 @@
 """Identity policies on all routes of a real node."""
 
-from __future__ import annotations
-
 import io
 import json
 from typing import Any

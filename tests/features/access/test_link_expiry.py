@@ -1,7 +1,5 @@
 """An upload is judged by the time at which it began, also behind a proxy that buffers it."""
 
-from __future__ import annotations
-
 import base64
 import json
 

@@ -1,7 +1,5 @@
 """Links to files: their options, foreign parameters, and how browsers may open them."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

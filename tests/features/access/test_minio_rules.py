@@ -1,7 +1,5 @@
 """How the policies and the requests of imported keys follow MinIO."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """`dynamo doctor` names the uploaders whose files a policy gives to the bucket's owner."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Clients that may use only a part of a bucket: the commands, the errors and `/v1/access`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Rights that change while a request is under way. A client can send its body for hours."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

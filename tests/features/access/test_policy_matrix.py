@@ -3,8 +3,6 @@
 All cases run with a permanent key and with temporary credentials.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import itertools

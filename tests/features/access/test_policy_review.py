@@ -1,7 +1,5 @@
 """Which of AWS's usual elements a policy may have, and which ones cause a warning."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

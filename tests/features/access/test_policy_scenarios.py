@@ -1,7 +1,5 @@
 """Policies on a real node: recursive operations, principals, other spellings and warnings."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The port for operators and the limits for the clients of one key."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 
 from dynamo.http.errors import HttpResponse

@@ -1,7 +1,5 @@
 """Policies of upload forms."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Mapping

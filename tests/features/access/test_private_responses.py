@@ -1,7 +1,5 @@
 """Which responses are kept from shared caches and from other origins."""
 
-from __future__ import annotations
-
 import base64
 import hmac
 import json

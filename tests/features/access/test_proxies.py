@@ -1,7 +1,5 @@
 """A proxy neither publishes an open node, nor opens a policy."""
 
-from __future__ import annotations
-
 import json
 from unittest.mock import patch
 

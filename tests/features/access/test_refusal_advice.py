@@ -1,7 +1,5 @@
 """A refusal names the narrowest permission that is missing, and its command adds only that."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

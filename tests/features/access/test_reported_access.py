@@ -1,7 +1,5 @@
 """No real request succeeds that the report, the list of buckets or a bucket's label rules out."""
 
-from __future__ import annotations
-
 import json
 import re
 from functools import cache

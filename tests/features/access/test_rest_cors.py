@@ -1,7 +1,5 @@
 """What a bucket's CORS rules open under `/v1`, and what they never do."""
 
-from __future__ import annotations
-
 import base64
 import json
 

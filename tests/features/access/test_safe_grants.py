@@ -1,7 +1,5 @@
 """A new grant covers what its spelling suggests, and a new key inherits nothing."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

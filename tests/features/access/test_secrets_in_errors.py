@@ -1,7 +1,5 @@
 """No error or audit entry repeats a secret, even if the client has sent it in the wrong place."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 
 import pytest

@@ -1,7 +1,5 @@
 """The pure decision for temporary credentials: session policies, role names and claims."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.access.rules.bucket_policy import parse_identity_policy

@@ -1,7 +1,5 @@
 """AWS Signature Version 2, with the examples of the AWS documentation."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """AWS Signature Version 4, with the examples of the AWS documentation."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

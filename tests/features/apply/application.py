@@ -1,7 +1,5 @@
 """Runs `dynamo apply` against an in-memory cluster."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from click.testing import Result

@@ -1,7 +1,5 @@
 """Tests of `dynamo apply` against in-memory clusters."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

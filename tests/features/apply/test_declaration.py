@@ -1,7 +1,5 @@
 """Tests of how the file of `dynamo apply` is read, and of its error messages."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Property tests of the plans of `dynamo apply`, with a model of the cluster."""
 
-from __future__ import annotations
-
 import json
 from copy import deepcopy
 from itertools import product

@@ -1,7 +1,5 @@
 """What a command prints is accepted back, and users' text stays text."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

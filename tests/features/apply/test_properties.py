@@ -1,7 +1,5 @@
 """Property tests of `dynamo apply`, with in-memory nodes and their own access decisions."""
 
-from __future__ import annotations
-
 import json
 import re
 from itertools import product

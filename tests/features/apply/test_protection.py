@@ -1,7 +1,5 @@
 """Tests of the locks, keys, warnings, foreseen refusals and exports of `dynamo apply`."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A cluster that `dynamo aside` operates through n1."""
 
-from __future__ import annotations
-
 import json
 from io import BytesIO
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Set-aside erasure-coded files, while the cluster and the state of their node change."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.client.failure import EXIT_WARNING

@@ -1,7 +1,5 @@
 """Tests of `dynamo aside` and its routes. The command asks n1 about the files of n2."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 

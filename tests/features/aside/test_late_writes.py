@@ -1,7 +1,5 @@
 """A minority stores private files in a deleted bucket, whose name another key has taken."""
 
-from __future__ import annotations
-
 import base64
 import json
 

@@ -1,7 +1,5 @@
 """Tests of `dynamo aside restore`."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """The audit log of a cluster: what it records, and how it is searched."""
 
-from __future__ import annotations
-
 import base64
 import errno
 import hashlib

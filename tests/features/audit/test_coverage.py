@@ -1,7 +1,5 @@
 """No route can change state without an audit entry, unless it declares why."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """The filters of a search accept what the command and the console print."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.audit.filters import read_period

@@ -1,7 +1,5 @@
 """A search says since when each node has recorded, and which entries are lost for good."""
 
-from __future__ import annotations
-
 import errno
 import json
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """The files of the audit log, and the pages that are made of the findings of several members."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

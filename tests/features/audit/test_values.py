@@ -1,7 +1,5 @@
 """The old and new values in audit entries."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

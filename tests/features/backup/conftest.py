@@ -1,7 +1,5 @@
 """Clusters in memory, and the command `dynamo backup` with a line to them."""
 
-from __future__ import annotations
-
 import io
 import json
 from collections import Counter

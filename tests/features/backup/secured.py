@@ -1,7 +1,5 @@
 """A cluster with access keys and a bootstrap key, for the tests of restored permissions."""
 
-from __future__ import annotations
-
 import json
 from contextlib import contextmanager
 from unittest.mock import patch

@@ -1,7 +1,5 @@
 """No run of `dynamo backup make` makes a backup worthless, and none hides what is missing."""
 
-from __future__ import annotations
-
 import errno
 import shutil
 from pathlib import Path

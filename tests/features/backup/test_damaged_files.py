@@ -1,7 +1,5 @@
 """A restore repairs the files that the cluster lists but cannot read."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.record_transfer.ingest import RecordImporter

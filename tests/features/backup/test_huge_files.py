@@ -1,7 +1,5 @@
 """Backups and restores of huge files, with all sizes scaled down."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.client.failure import Failure

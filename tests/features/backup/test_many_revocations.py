@@ -1,7 +1,5 @@
 """Backups of a cluster that has deleted many keys, grants and buckets."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Pruning deletes no history by accident, and a full disk has a way out."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,7 +1,5 @@
 """A restore reaches the saved mirrors and webhooks, or opens files, only if it is told to."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.client.failure import EXIT_USAGE, Failure

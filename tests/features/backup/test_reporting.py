@@ -1,7 +1,5 @@
 """What `make`, `check` and the cluster report about a backup has been checked."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

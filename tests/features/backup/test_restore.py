@@ -1,7 +1,5 @@
 """A restore destroys nothing without a word, and brings back nothing that was revoked."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

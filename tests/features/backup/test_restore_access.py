@@ -1,7 +1,5 @@
 """A restore gives the permissions of the snapshot, less what was revoked since."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from random import Random

@@ -3,8 +3,6 @@
 Real nodes answer each request. The model is a set of facts, and knows no stamps or tombstones.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

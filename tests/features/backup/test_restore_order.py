@@ -1,7 +1,5 @@
 """A restore hides no version that was written since the snapshot."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

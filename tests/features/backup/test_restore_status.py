@@ -1,7 +1,5 @@
 """A restore succeeds only if clients can read the files. Otherwise its advice works."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 from random import Random

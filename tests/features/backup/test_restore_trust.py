@@ -1,7 +1,5 @@
 """A restore brings back issuers and trust rules, but none that was removed."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from urllib.parse import urlencode

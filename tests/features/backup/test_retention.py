@@ -1,7 +1,5 @@
 """The guard lets regular schedules prune, and stops what deletes much more."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

@@ -1,7 +1,5 @@
 """The exact points at which a prune needs the operator's confirmation."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.backup.rules.retention import (

@@ -1,7 +1,5 @@
 """A backup brings back all that clients can see, into a cluster with another secret."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The rules for pages and siblings."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

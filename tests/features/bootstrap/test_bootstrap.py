@@ -1,7 +1,5 @@
 """The key and the buckets of the section `bootstrap`."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

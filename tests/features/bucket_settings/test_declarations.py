@@ -1,7 +1,5 @@
 """Nothing that stores, shows or declares a bucket setting is missing from their table."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import json

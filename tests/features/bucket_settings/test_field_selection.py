@@ -1,7 +1,5 @@
 """A request may name every field of a bucket's settings."""
 
-from __future__ import annotations
-
 import json
 
 from dynamo.features.bucket_settings.permissions import READ_ACTIONS

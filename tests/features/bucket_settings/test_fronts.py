@@ -3,8 +3,6 @@
 The console sends the requests of `/v1`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from itertools import count

@@ -1,7 +1,5 @@
 """`dynamo bucket` needs only the permissions of what it reads or changes."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

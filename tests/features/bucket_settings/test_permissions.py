@@ -1,7 +1,5 @@
 """Each setting needs the permission of its S3 operation, also beside another setting."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

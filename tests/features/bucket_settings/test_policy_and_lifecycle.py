@@ -1,7 +1,5 @@
 """Tests that the settings route treats policies and lifecycle rules as S3 does."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

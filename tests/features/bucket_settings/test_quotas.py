@@ -1,7 +1,5 @@
 """A bucket with `max_bytes` takes no files beyond that size."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.bucket_settings import quotas

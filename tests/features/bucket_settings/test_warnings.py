@@ -1,7 +1,5 @@
 """The warnings and refusals of a change, without a cluster."""
 
-from __future__ import annotations
-
 import json
 from itertools import product
 

@@ -1,7 +1,5 @@
 """A setting that is written back as `GET` shows it changes nothing."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

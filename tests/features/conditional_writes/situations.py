@@ -4,8 +4,6 @@ Each situation names the answers that clients must get. Without its rule, no ord
 explains the answers (`tests.mutants.of_conditional_writes`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import pairwise
 

@@ -10,8 +10,6 @@ use the entry nodes "x", "y" and "z". A file's content is its name, such as "a".
     assert stage.answers() == {"a": 200}
 """
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import count
 from math import inf

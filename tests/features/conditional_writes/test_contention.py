@@ -1,7 +1,5 @@
 """Proposers that compete for one file all get a result, in few rounds."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

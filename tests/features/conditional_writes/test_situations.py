@@ -1,7 +1,5 @@
 """Conditional writes give exact answers in the rare orders of events of `situations`."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.features.conditional_writes.situations import SITUATIONS, let_a_write_reach_only_owner_1

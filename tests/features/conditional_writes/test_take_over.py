@@ -1,7 +1,5 @@
 """A new owner needs the promises of every member that it takes over from."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 from dynamo.errors import PeerRefused

@@ -1,7 +1,5 @@
 """The HTTP API that serves the console's files."""
 
-from __future__ import annotations
-
 import gzip
 import re
 from urllib.parse import urljoin

@@ -1,7 +1,5 @@
 """Tests of the rules by which a worker tries changes again."""
 
-from __future__ import annotations
-
 from math import inf
 from random import Random
 

@@ -1,7 +1,5 @@
 """Tests of the rule by which a mirror's deletes wait for earlier writes."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

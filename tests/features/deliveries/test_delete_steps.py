@@ -1,7 +1,5 @@
 """Each step of a held delete: its barrier, its permit, the audit, overflow and a full target."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.deliveries.rules.backlog import Backlog

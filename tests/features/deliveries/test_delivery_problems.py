@@ -1,7 +1,5 @@
 """The problems of webhooks and mirrors."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Tests that no target can harm a node, and that no node calls a port of its cluster."""
 
-from __future__ import annotations
-
 import gzip
 from ipaddress import ip_address
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """Tests of the way to a target through a proxy, on a simulated network."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.config.schema import Proxies

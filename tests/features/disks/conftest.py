@@ -1,7 +1,5 @@
 """A machine whose folders seem to be file systems of their own."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

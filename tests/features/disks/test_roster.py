@@ -1,7 +1,5 @@
 """Tests which processes a node with disks runs while its disks come and go."""
 
-from __future__ import annotations
-
 import os
 import threading
 from pathlib import Path

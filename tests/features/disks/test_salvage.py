@@ -1,7 +1,5 @@
 """A disk that was given up repairs damaged files, and revives no deleted one."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

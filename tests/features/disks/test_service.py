@@ -1,7 +1,5 @@
 """Tests what a change of disks says and stores, and when it is refused."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterable

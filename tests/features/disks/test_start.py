@@ -1,7 +1,5 @@
 """Tests which folders a start takes for disks."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Encryption of the contents of files."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The keys under which the members encrypt secrets."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

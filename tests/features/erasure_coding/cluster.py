@@ -1,7 +1,5 @@
 """A cluster in memory with tiny chunks and a code, whose tasks run when a test says so."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any

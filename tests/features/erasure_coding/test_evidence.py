@@ -1,7 +1,5 @@
 """Fragments are freed on evidence of a delete or with consent, and never for a missing record."""
 
-from __future__ import annotations
-
 from functools import partial
 from unittest.mock import ANY, AsyncMock, Mock
 

@@ -1,7 +1,5 @@
 """Faults that have cost other stores coded files, or have kept their repair from ending."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

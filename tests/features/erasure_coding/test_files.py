@@ -1,7 +1,5 @@
 """Tests of coded files on clusters in memory: their room, reads, repair and moves."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import combinations
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Tests of what operators are told about codes: their effect, and that of changes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from itertools import combinations

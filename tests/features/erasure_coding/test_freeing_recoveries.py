@@ -1,7 +1,5 @@
 """Whole simulated nodes free the fragments of deleted files after recoveries, and no others."""
 
-from __future__ import annotations
-
 import json
 from unittest.mock import patch
 

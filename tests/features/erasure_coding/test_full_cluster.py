@@ -1,7 +1,5 @@
 """A full cluster with erasure-coded files has a way out, and reports its space truthfully."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.erasure_coding import fragment_builder, scanner

@@ -1,7 +1,5 @@
 """Erasure coding of files with large chunks or with very many, scaled down."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock, Mock, patch
 
 import pytest

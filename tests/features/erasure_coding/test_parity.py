@@ -1,7 +1,5 @@
 """Tests of parity: it never changes, and both ways to compute it agree."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """Uploading a lost file again repairs it, as the problem `files_lost` advises."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.errors import MissingChunks

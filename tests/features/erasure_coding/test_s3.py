@@ -1,7 +1,5 @@
 """Tests that S3 does with coded files all that it does with others."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

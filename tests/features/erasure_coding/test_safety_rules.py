@@ -1,7 +1,5 @@
 """One test for each safety rule in docs/internals/features/erasure-coding.md."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from functools import partial

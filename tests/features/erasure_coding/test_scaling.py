@@ -1,7 +1,5 @@
 """Downloads, restarts and retries do no work that grows with the amount of data."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from unittest.mock import patch
 

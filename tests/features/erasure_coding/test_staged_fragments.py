@@ -1,7 +1,5 @@
 """A fragment's chunks are flushed before its row is committed."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import succeed
 

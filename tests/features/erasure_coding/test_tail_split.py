@@ -1,7 +1,5 @@
 """Tests of the rule that cuts the last stripe of a small file."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

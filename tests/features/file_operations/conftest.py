@@ -1,7 +1,5 @@
 """One cluster for each file of tests."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.file_operations import streams

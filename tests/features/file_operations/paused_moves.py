@@ -1,7 +1,5 @@
 """Stop a move at one of its steps, so that a second actor can get in between."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 
 from tests.support.cluster import API_PORT

@@ -1,7 +1,5 @@
 """A cluster with small limits, and the same operations on files through `/v1` and through S3."""
 
-from __future__ import annotations
-
 import json
 from itertools import count
 

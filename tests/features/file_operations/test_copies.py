@@ -1,7 +1,5 @@
 """Copies and moves under `/v1`."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

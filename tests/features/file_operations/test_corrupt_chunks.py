@@ -1,7 +1,5 @@
 """A copy does not depend on an existing chunk that is corrupt, because its source may go next."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """What a move and a copy onto itself keep, and what they report as lost."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.features.access.policies import document

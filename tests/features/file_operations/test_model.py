@@ -1,7 +1,5 @@
 """Sends each operation through `/v1` or S3 at random, and compares both APIs with one model."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 from hypothesis import settings

@@ -1,7 +1,5 @@
 """Each step of a move, on one node. These tests are quick enough for `make mutations`."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock, patch
 
 import pytest

@@ -1,7 +1,5 @@
 """Where a move is ordered among the other writes to its two names, and how it is dated."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """A delete with `only_if_old` never takes the current version."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.kernel.model.formats.versions import record_key

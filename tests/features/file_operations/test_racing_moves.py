@@ -1,7 +1,5 @@
 """Simultaneous moves to one name lose no file, and leave no duplicates."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

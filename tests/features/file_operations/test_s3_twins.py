@@ -1,7 +1,5 @@
 """Each route needs the permissions of its S3 twin, and obeys the bucket's settings."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Deleting one sibling keeps all others, whichever nodes wrote them."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.errors import NotReady

@@ -1,7 +1,5 @@
 """The holder of a presigned URL cannot choose the files that it acts on."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from urllib.parse import urlencode

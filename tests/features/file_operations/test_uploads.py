@@ -1,7 +1,5 @@
 """Multipart uploads and streams under `/v1`."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

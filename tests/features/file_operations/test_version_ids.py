@@ -1,7 +1,5 @@
 """A version has one id, which never selects other content."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.versioning import service

@@ -1,7 +1,5 @@
 """A cluster in one process that trusts an issuer."""
 
-from __future__ import annotations
-
 import json
 
 from dynamo.features.identity.rules.trust import Issuer

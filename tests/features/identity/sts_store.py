@@ -1,7 +1,5 @@
 """A cluster in one process that issues temporary credentials."""
 
-from __future__ import annotations
-
 import json
 from urllib.parse import urlencode
 

@@ -1,7 +1,5 @@
 """Claims that are empty, unverified or spread over several values."""
 
-from __future__ import annotations
-
 from dynamo.features.identity.rules.claims import add_user_info, read_token_claims
 
 TOKEN = {"iss": "https://idp.test", "sub": "ann"}

@@ -1,7 +1,5 @@
 """A new trust rule for GitHub Actions must fix an owner of repositories."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

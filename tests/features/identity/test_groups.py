@@ -1,7 +1,5 @@
 """A Deny on a group holds however an issuer reports its groups, and however many there are."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 from uuid import UUID

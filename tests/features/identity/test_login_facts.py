@@ -1,7 +1,5 @@
 """Long lists of groups keep their text, and a part of one is never read as the whole."""
 
-from __future__ import annotations
-
 import zlib
 from bisect import bisect
 from random import Random

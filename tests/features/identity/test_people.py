@@ -1,7 +1,5 @@
 """Policies, the audit log and logouts know the person behind a session."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The rules of single sign-on, without a cluster. `make mutations` relies on these tests."""
 
-from __future__ import annotations
-
 import base64
 import json
 import sys

@@ -1,7 +1,5 @@
 """Temporary credentials exceed neither their parent nor their policy, and share no access."""
 
-from __future__ import annotations
-
 import json
 import re
 

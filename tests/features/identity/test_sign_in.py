@@ -1,7 +1,5 @@
 """The node's part of the console's single sign-on."""
 
-from __future__ import annotations
-
 import base64
 import json
 from urllib.parse import parse_qsl, urlsplit

@@ -1,7 +1,5 @@
 """The STS actions, and the lifetime of the credentials that they issue."""
 
-from __future__ import annotations
-
 import base64
 import json
 import random

@@ -1,7 +1,5 @@
 """Logins with identity tokens: their checks, trust rules, and the issuer's signing keys."""
 
-from __future__ import annotations
-
 import json
 import sys
 from random import Random

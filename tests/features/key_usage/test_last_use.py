@@ -1,7 +1,5 @@
 """The list of keys says when each was last used, and never more than the records prove."""
 
-from __future__ import annotations
-
 import base64
 import json
 from datetime import datetime

@@ -1,7 +1,5 @@
 """Tests of lifecycle rules in AWS's JSON form."""
 
-from __future__ import annotations
-
 from xml.etree import ElementTree
 
 import pytest

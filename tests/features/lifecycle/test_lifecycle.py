@@ -1,7 +1,5 @@
 """Files, versions and uploads that expire, on a cluster in one process."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The cost and the safety of expiry in files with many versions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import product
 from random import Random

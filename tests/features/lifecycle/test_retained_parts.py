@@ -1,7 +1,5 @@
 """A node keeps the parts of an upload only while it waits for their object."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import pytest

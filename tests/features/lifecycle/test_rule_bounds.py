@@ -1,7 +1,5 @@
 """Which rules count for a file, and which of its versions prove that an older one is due."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Lifecycle rules, compared with their description in the AWS documentation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

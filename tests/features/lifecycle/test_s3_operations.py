@@ -1,7 +1,5 @@
 """Lifecycle rules over S3, as clients see them."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.versioned_s3 import DAY_S, Store, keys_of

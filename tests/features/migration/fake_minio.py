@@ -1,7 +1,5 @@
 """A MinIO in memory, with the behavior on which a migration relies. It replaces the connections."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Callable

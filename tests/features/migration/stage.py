@@ -1,7 +1,5 @@
 """The command `dynamo migrate`, between a fake MinIO and a simulated cluster."""
 
-from __future__ import annotations
-
 import json
 from unittest.mock import patch
 

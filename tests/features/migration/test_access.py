@@ -1,7 +1,5 @@
 """Access is never wider than in the source, and what a source does not reveal is named."""
 
-from __future__ import annotations
-
 import json
 from io import BytesIO
 from zipfile import ZipFile

@@ -1,7 +1,5 @@
 """What a run copies, updates and removes."""
 
-from __future__ import annotations
-
 import base64
 import zlib
 from random import Random

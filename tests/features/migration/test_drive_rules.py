@@ -1,7 +1,5 @@
 """Which tags and locks a version has if its drives disagree."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

@@ -1,7 +1,5 @@
 """Who may write before and after the finish, and what the finish applies."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

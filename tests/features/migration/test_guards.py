@@ -1,7 +1,5 @@
 """The rules that decide who may write, and which source may continue."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 

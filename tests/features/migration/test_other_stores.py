@@ -1,7 +1,5 @@
 """Sources that behave as AWS and R2 are documented to, and keys with few permissions."""
 
-from __future__ import annotations
-
 import gzip
 
 import pytest

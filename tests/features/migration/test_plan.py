@@ -1,7 +1,5 @@
 """The exact steps of a file's plan: which copies are removed, replaced or reviewed."""
 
-from __future__ import annotations
-
 from itertools import islice
 
 import pytest

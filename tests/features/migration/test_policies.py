@@ -1,7 +1,5 @@
 """Whom a converted bucket policy denies, and which keys need the operator's consent."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

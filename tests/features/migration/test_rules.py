@@ -1,7 +1,5 @@
 """Properties of the pure rules."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Creation dates that move, and settings that change during a finish."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

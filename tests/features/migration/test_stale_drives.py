@@ -1,7 +1,5 @@
 """A MinIO of four drives, some of which have missed changes or are offline."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 
 import pytest

@@ -1,7 +1,5 @@
 """The conflicts that stop a mirror's deletes, and the range that its audit has checked."""
 
-from __future__ import annotations
-
 from dynamo.features.mirrors.rules.audit_findings import HELD_MAX, AuditFindings
 from dynamo.features.mirrors.rules.last_copies import BlindSpot
 

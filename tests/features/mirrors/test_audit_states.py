@@ -1,7 +1,5 @@
 """The states of a mirror's audit, and the pace of its rounds."""
 
-from __future__ import annotations
-
 from math import inf
 
 import attrs

@@ -1,7 +1,5 @@
 """A mirror applies no delete before an earlier write, so a renamed file is always on the target."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

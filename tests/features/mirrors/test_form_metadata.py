@@ -1,7 +1,5 @@
 """A form can store metadata whose name no header can have. The file stays usable."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.features.mirrors.test_delete_order import protocol  # noqa: F401

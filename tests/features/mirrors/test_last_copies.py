@@ -1,7 +1,5 @@
 """Tests of the rules by which a mirror spares copies that may be the last ones."""
 
-from __future__ import annotations
-
 from random import Random
 
 import attrs

@@ -1,7 +1,5 @@
 """Each rule that protects a mirror's last copy, on both sides of its boundary."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.mirrors.rules.last_copies import (

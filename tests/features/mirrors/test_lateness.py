@@ -1,7 +1,5 @@
 """When a mirror counts as late, so that it must look for missed deletes."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.mirrors.rules.audit_findings import AuditFindings

@@ -1,7 +1,5 @@
 """A mirror says "up to date" and "equal" only if that is true."""
 
-from __future__ import annotations
-
 import gc
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """A mirror destroys no copy that may be the last, unless somebody has asked for just that."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.errors import NotReady

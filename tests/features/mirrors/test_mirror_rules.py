@@ -1,7 +1,5 @@
 """The rules of mirrors: offers between clusters, and the plan for versions in other stores."""
 
-from __future__ import annotations
-
 from random import Random
 from string import digits
 from urllib.parse import urlencode

@@ -1,7 +1,5 @@
 """Mirrors to stores with the habits of MinIO, Garage or SeaweedFS."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import quote
 

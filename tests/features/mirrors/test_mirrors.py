@@ -1,7 +1,5 @@
 """Mirrors between clusters in one process, and to a cluster that acts as any S3 store."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from contextlib import suppress
 from datetime import datetime

@@ -1,7 +1,5 @@
 """What proves that the version `null` was deleted by its id, and the ids of its copies."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.mirrors.rules.null_versions import (

@@ -1,7 +1,5 @@
 """Mirrors to stand-ins that answer as AWS, Ceph, R2 and B2 do, on a simulated network."""
 
-from __future__ import annotations
-
 import gzip
 import time
 import unicodedata

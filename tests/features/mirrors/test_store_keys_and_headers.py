@@ -1,7 +1,5 @@
 """Tests of how keys, regions and headers are spelled for other stores."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """How long the tombstones stay that a mirror has made."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from dynamo.config.schema import KEEP_S

@@ -1,7 +1,5 @@
 """A mirror serves the source's current version, or its verification fails."""
 
-from __future__ import annotations
-
 import pytest
 from click.testing import CliRunner
 

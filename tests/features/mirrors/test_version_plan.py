@@ -1,7 +1,5 @@
 """Which versions a mirror removes from its target, and which delete markers it keeps."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.mirrors.rules.version_plan import (

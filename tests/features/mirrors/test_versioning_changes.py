@@ -1,7 +1,5 @@
 """No change of versioning makes a mirror erase history, or report it as a missed delete."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.deliveries.interfaces import DeliveryFailed

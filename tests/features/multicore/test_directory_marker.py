@@ -1,7 +1,5 @@
 """A host without others refuses to start if the directory of one of its processes is absent."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

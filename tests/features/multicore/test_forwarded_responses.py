@@ -1,7 +1,5 @@
 """The owner of a file sends its answers to the clients of another process of its host."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterator

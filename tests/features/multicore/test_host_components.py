@@ -1,7 +1,5 @@
 """Tests of the parts of a host with several processes, without any process."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

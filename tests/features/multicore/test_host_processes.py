@@ -1,7 +1,5 @@
 """The members of a host join, leave and vote together."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A process of a host reports to its supervisor."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Supervisor messages survive their encoding, also between releases."""
 
-from __future__ import annotations
-
 import json
 import pickle
 from pathlib import Path

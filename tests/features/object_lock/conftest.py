@@ -1,7 +1,5 @@
 """A node with access keys, and a locked bucket for each test."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

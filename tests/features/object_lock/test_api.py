@@ -1,7 +1,5 @@
 """The locks of a file under `/v1`, beside those of S3 and the command."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The commands for locks, bucket policies and the report of who has access."""
 
-from __future__ import annotations
-
 import json
 import re
 

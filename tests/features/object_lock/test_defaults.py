@@ -1,7 +1,5 @@
 """When the default retention of a bucket begins, and what it may replace."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime
 from itertools import count

@@ -1,7 +1,5 @@
 """`dynamo retention -r` and `dynamo legal-hold -r`, and the locks in listings."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """The permissions that each request for a lock needs, and the facts that policies get for them."""
 
-from __future__ import annotations
-
 import json
 from base64 import b64encode
 from hashlib import md5

@@ -1,7 +1,5 @@
 """The rules by which a lock protects a version."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import pytest

@@ -1,7 +1,5 @@
 """Locks over S3, as clients see them."""
 
-from __future__ import annotations
-
 import itertools
 from functools import partial
 

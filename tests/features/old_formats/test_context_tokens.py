@@ -1,7 +1,5 @@
 """Tokens that clients have kept from a cluster with members of the first release."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

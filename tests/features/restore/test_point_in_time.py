@@ -1,7 +1,5 @@
 """What a restore knows of the past, what it brings back, and what it does to a bucket's counts."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import zlib

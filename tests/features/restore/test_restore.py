@@ -1,7 +1,5 @@
 """Old versions and the settings of buckets through `/v1`, in a cluster that S3 clients use too."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """The rollback report. `tests/live/test_upgrade_rollback.py` checks it against real releases."""
 
-from __future__ import annotations
-
 import json
 
 from dynamo.features.rollback.messages import ObstaclesRead, ObstaclesReply, RollbackObstacle

@@ -1,7 +1,5 @@
 """Access to S3 with several users: buckets, policies, ACLs, CORS and forms."""
 
-from __future__ import annotations
-
 import base64
 import gc
 import hashlib

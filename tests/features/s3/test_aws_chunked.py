@@ -1,7 +1,5 @@
 """Bodies of uploads that S3 clients send in frames (`aws-chunked`)."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.errors import AccessDenied

@@ -1,7 +1,5 @@
 """The points in which young S3 servers differ from AWS, so that clients fail or lose data."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

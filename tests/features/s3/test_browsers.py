@@ -1,7 +1,5 @@
 """What browsers and their caches rely on: `Vary`, and the redirect of a form."""
 
-from __future__ import annotations
-
 from urllib.parse import parse_qs, unquote, urlsplit
 
 import pytest

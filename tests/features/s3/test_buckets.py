@@ -1,7 +1,5 @@
 """Buckets over S3: how they are made and listed, and the settings that each has."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Dates, preconditions, expiry, locks and restores after all clocks have moved by ten days."""
 
-from __future__ import annotations
-
 import json
 from datetime import datetime
 

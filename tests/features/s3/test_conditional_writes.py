@@ -1,7 +1,5 @@
 """`If-Match` and `If-None-Match` on writes, as clients see them through S3 and `/v1`."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Encryption of S3 objects: with the client's keys, with the cluster's, and by default."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

@@ -1,7 +1,5 @@
 """S3 operations during which something else happens: time passes, or an upload ends."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 from xml.etree import ElementTree

@@ -1,7 +1,5 @@
 """A replica that misses a completion keeps the chunks of the parts until it has the object."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any

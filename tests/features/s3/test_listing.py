@@ -1,7 +1,5 @@
 """Listings of objects, of uploads and of parts, with every parameter and over page borders."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from urllib.parse import quote, unquote

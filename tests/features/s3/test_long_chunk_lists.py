@@ -1,7 +1,5 @@
 """Objects whose lists of chunks are so long that a GET or HEAD leaves them out."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

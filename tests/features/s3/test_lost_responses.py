@@ -4,8 +4,6 @@ The AWS SDKs give all tries of a request the same `amz-sdk-invocation-id`, and n
 may also be late, and arrive when the client has made newer changes.
 """
 
-from __future__ import annotations
-
 import json
 from itertools import count
 from types import SimpleNamespace

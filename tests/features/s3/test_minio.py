@@ -1,7 +1,5 @@
 """MinIO's health checks, listings with metadata, and its second storage class."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

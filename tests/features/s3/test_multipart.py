@@ -3,8 +3,6 @@
 Young S3 servers differ from AWS here, so that clients fail or lose data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

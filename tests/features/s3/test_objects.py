@@ -1,7 +1,5 @@
 """Single objects over S3: headers, digests, conditions, copies, attributes and bulk deletes."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import zlib

@@ -1,7 +1,5 @@
 """The table of operations, which the features make together."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

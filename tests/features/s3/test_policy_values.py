@@ -1,7 +1,5 @@
 """Conditions of bucket policies on values that are not in the headers of the request itself."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """No everyday request waits for a node that its quorum does not need."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 

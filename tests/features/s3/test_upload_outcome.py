@@ -1,7 +1,5 @@
 """A multipart upload ends once, whichever requests race or crash."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred, fail
 

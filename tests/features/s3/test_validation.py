@@ -1,7 +1,5 @@
 """Parameters, headers and XML elements are rejected only if ignoring them changes the result."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Iterator

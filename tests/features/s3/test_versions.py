@@ -1,7 +1,5 @@
 """Versions and tags over S3, as clients see them."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import itertools

@@ -1,7 +1,5 @@
 """XML in requests to S3."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.s3.errors import S3Error

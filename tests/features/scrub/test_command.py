@@ -1,7 +1,5 @@
 """Tests of `dynamo scrub`, and of what the other commands say about damage, on simulated nodes."""
 
-from __future__ import annotations
-
 import json
 from unittest.mock import Mock
 

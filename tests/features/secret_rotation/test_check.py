@@ -1,7 +1,5 @@
 """A cluster secret that does not decrypt the stored keys."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

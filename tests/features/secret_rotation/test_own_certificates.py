@@ -1,7 +1,5 @@
 """An excluded node stays out, although it has the certificate that all nodes share."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

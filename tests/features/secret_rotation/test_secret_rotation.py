@@ -1,7 +1,5 @@
 """Changes of the cluster's secret in a simulated cluster, whose members talk over real TLS."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The secrets that members have in the steps of a change, and the certificates of clients."""
 
-from __future__ import annotations
-
 import ssl
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Members compare their shared settings."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

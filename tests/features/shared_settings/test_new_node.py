@@ -1,7 +1,5 @@
 """A new node without `access` never opens a cluster that requires keys."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """The advice on a full disk or quota names what holds the space, and a way that helps."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 from typing import Any

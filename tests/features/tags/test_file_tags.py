@@ -1,7 +1,5 @@
 """The tags of a file under `/v1`, beside those of S3."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

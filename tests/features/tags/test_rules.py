@@ -1,7 +1,5 @@
 """The form in which tags are stored, and their limits."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The requests of a cluster with their times, and the names of S3's operations."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

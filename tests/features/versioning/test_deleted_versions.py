@@ -1,7 +1,5 @@
 """The work for a file does not grow with the number of its deleted versions."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from random import Random
 

@@ -1,7 +1,5 @@
 """Buckets that keep all versions of their files."""
 
-from __future__ import annotations
-
 import itertools
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """The rule by which a delete with `only_if_old` spares the current version."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

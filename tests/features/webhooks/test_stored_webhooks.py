@@ -1,7 +1,5 @@
 """Webhooks that an operator adds while the nodes run."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which events a webhook gets, and how many requests, on whole nodes in virtual time."""
 
-from __future__ import annotations
-
 import json
 from ipaddress import ip_address
 

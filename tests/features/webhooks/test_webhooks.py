@@ -1,7 +1,5 @@
 """Tests of webhooks on whole nodes, in virtual time."""
 
-from __future__ import annotations
-
 import hmac
 import json
 from itertools import count

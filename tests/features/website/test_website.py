@@ -1,7 +1,5 @@
 """A bucket as a web site: what visitors get, and what stays closed to them."""
 
-from __future__ import annotations
-
 import json
 from urllib.parse import urljoin, urlsplit
 

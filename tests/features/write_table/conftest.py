@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import pytest
 
 from dynamo.features.backup.rules import cipher

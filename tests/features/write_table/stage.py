@@ -1,7 +1,5 @@
 """A cluster, and a bucket in which each way to write has its own files."""
 
-from __future__ import annotations
-
 from itertools import count
 from random import Random
 

@@ -1,7 +1,5 @@
 """A file from each way to write keeps all its attributes in a mirror, a backup and a restore."""
 
-from __future__ import annotations
-
 from base64 import b64encode
 from hashlib import md5
 

@@ -1,7 +1,5 @@
 """Every route that can write a file has a row in the table."""
 
-from __future__ import annotations
-
 import re
 
 from dynamo.features.access.rules.s3_actions import ACTIONS

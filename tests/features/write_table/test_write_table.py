@@ -3,8 +3,6 @@
 Each test is a column. A failure lists keys, which are named after their rows.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from datetime import datetime
 

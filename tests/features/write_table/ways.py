@@ -4,8 +4,6 @@ A way does all that it can in advance, such as storing a source or parts, and re
 request. A second actor can then get in between, so that the written file has the older content.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

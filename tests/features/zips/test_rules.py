@@ -1,7 +1,5 @@
 """The zip format and the names in it, checked by Python's own reader."""
 
-from __future__ import annotations
-
 import io
 import ntpath
 import random

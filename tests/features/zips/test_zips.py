@@ -1,7 +1,5 @@
 """Zip files from a cluster in one process."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

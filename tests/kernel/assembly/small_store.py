@@ -1,7 +1,5 @@
 """A complete store from the kernel and the REST API, without any feature."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from dynamo.http.browser_guard import make_rest_guard

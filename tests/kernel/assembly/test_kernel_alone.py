@@ -4,8 +4,6 @@ The story runs in a process of its own, which loads nothing else. Its nodes goss
 over the simulator's network.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The share of time for background work: it falls while clients wait, and recovers afterwards."""
 
-from __future__ import annotations
-
 import itertools
 import math
 

@@ -3,8 +3,6 @@
 A read must give the same result as without that, and take no longer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from random import Random

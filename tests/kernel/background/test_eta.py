@@ -1,7 +1,5 @@
 """The prediction of when background work ends."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,8 +1,6 @@
 """Only clients slow down repair: an idle cluster makes no pauses, and a busy one makes them also
 within a large file."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The share of time that is guaranteed to tasks which restore copies or add capacity."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

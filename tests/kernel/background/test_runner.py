@@ -1,7 +1,5 @@
 """The runner of background tasks: when a task takes its next step, and its share of the time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Chunks that a node copies wait for memory, of which clients cannot take the last."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

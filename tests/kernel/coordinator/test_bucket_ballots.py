@@ -1,7 +1,5 @@
 """No acknowledged change of a bucket is undone by another one that is made at the same moment."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine
 from typing import Any
 

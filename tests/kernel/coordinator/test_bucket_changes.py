@@ -1,8 +1,6 @@
 """A bucket change is known to all live members when it is answered. Racing changes end in
 one state."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial

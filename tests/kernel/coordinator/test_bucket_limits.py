@@ -1,7 +1,5 @@
 """Each member keeps all buckets in memory, so all of them together have limits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

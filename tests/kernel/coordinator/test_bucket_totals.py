@@ -1,7 +1,5 @@
 """The number of files in a bucket, added up from what all nodes own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """A client can repeat a request until it gets an answer. A try finds the earlier ones."""
 
-from __future__ import annotations
-
 from functools import partial
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Every client operation works through any node."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from typing import Any
 

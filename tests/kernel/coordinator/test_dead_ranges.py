@@ -1,7 +1,5 @@
 """Listings skip long runs of deleted keys on the replicas, and still equal a full merge."""
 
-from __future__ import annotations
-
 import json
 from itertools import cycle, product
 from random import Random

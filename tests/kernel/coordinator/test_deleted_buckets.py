@@ -1,7 +1,5 @@
 """Deleted buckets are retained, and then either undeleted or purged."""
 
-from __future__ import annotations
-
 from itertools import product
 from random import Random
 from typing import Any

@@ -1,7 +1,5 @@
 """A coordinator without features serves plain files, and refuses in words what needs one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Nodes jump over folders by what they know themselves. Listings are still those of a model."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import count as numbers
 from random import Random

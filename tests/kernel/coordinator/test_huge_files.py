@@ -1,7 +1,5 @@
 """A request for a huge file costs what it touches. The tests count digests, requests and rounds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Large bodies get large chunks, and their uploads need no more memory than others."""
 
-from __future__ import annotations
-
 import os
 
 import pytest

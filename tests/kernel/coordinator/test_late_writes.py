@@ -1,7 +1,5 @@
 """A write takes effect once, even if a node hears of it late or several times."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

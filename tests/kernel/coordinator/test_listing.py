@@ -1,8 +1,6 @@
 """A listing has all keys of a bucket in order, page by page, as a comparison with a
 sorted list shows."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Writes through an owner whose disk hangs, before or after their records were made."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

@@ -1,7 +1,5 @@
 """A long upload survives a rolling restart, and needs space only for its new chunks."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import DeferredQueue
 

@@ -1,7 +1,5 @@
 """The peer messages of each S3 operation on twelve nodes equal the table in the manual."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 

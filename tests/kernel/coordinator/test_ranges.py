@@ -1,7 +1,5 @@
 """A range costs what it reads: neither whole chunks nor the list of all chunks."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

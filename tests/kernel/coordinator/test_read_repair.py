@@ -1,7 +1,5 @@
 """Read repair: after a read, owners with an older record are sent the merged one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Reads: R answers are merged, and the body comes from a replica that has it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reads and listings leave out an owner that is catching up, unless the quorum needs it."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

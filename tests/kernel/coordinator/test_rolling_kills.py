@@ -1,7 +1,5 @@
 """Tests of a cluster in which a node is killed in the instant that the previous one is ready."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

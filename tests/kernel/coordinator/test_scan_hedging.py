@@ -1,7 +1,5 @@
 """A scan does without one slow host, and a hedge that fails leaves its first attempt running."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import pytest

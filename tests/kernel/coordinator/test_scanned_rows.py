@@ -1,7 +1,5 @@
 """Listings compare stored rows and decode few of them, and still equal a merge of all records."""
 
-from __future__ import annotations
-
 from functools import reduce
 from itertools import count as numbers
 from random import Random

@@ -1,7 +1,5 @@
 """Tests of requests right after the death of a node that holds hints for a restarted one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """An upload keeps as many chunks in flight as its links can carry, within the memory budget."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A download gets the whole version that it began with, however slow its client is."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import Any
 

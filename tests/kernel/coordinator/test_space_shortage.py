@@ -1,7 +1,5 @@
 """A deleted bucket is purged early only for a lasting shortage that the purge relieves."""
 
-from __future__ import annotations
-
 from random import Random
 
 import pytest

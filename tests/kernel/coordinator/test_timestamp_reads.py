@@ -1,7 +1,5 @@
 """A write in a bucket that keeps the latest version asks most owners for their highest stamp."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,8 +1,6 @@
 """Large bodies: an upload is stored whole or not at all, and a download takes each chunk from a
 node that has it."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from typing import Any

@@ -1,8 +1,6 @@
 """Writes: the client gets W acknowledgements or a clear error, and every owner gets the record in
 the end."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

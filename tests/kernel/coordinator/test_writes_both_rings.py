@@ -1,8 +1,6 @@
 """Writes while the ring changes: they need W acknowledgements from each ring, and reach the owners
 of both."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,8 +1,6 @@
 """Gossip carries out its effects in order, saves a new incarnation before it sends it, and survives
 any input."""
 
-from __future__ import annotations
-
 import errno
 import random
 import socket

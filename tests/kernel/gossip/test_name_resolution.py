@@ -1,7 +1,5 @@
 """Lookups of the addresses that gossip datagrams go to."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of clusters whose only seed is one DNS name with several addresses."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from typing import Any
 from unittest.mock import Mock

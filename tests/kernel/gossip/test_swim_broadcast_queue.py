@@ -1,7 +1,5 @@
 """The queue of updates that wait to be gossiped, with the cases of memberlist's queue_test.go."""
 
-from __future__ import annotations
-
 import random
 
 from hypothesis import given

@@ -3,8 +3,6 @@
 A reference such as serf#579 is an issue of that project on GitHub.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """Gossip among hosts that have several members."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.kernel.gossip.swim import suspicion

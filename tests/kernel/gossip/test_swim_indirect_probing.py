@@ -1,7 +1,5 @@
 """Indirect probes, as the helper sees them."""
 
-from __future__ import annotations
-
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.gossip.swim.messages import Ack, Nack, Ping, PingRequest
 from tests.support.swim_machine import Bed, origin, record, sent

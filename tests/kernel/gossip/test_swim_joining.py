@@ -3,8 +3,6 @@
 A reference such as serf#924 is an issue of that project on GitHub.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -3,8 +3,6 @@
 A reference such as serf#283 is an issue of that project on GitHub.
 """
 
-from __future__ import annotations
-
 import statistics
 from functools import partial
 from typing import Any

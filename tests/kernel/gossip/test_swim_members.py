@@ -4,8 +4,6 @@ Many cases are those of memberlist's state_test.go. A reference such as piko#314
 that project on GitHub.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 

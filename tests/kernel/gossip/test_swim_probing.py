@@ -4,8 +4,6 @@ Many cases are those of memberlist's state_test.go and net_test.go. A reference 
 an issue of that project on GitHub.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

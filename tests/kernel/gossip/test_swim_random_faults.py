@@ -4,8 +4,6 @@ The network checks the invariants of the protocol after every step (`tests.suppo
 The tests here also check that all nodes agree some time after the last fault.
 """
 
-from __future__ import annotations
-
 import attrs
 import pytest
 from hypothesis import example, given, settings

@@ -1,7 +1,5 @@
 """Reminders for members that have missed a change, and the health of a member."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

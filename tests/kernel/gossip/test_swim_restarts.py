@@ -3,8 +3,6 @@
 A reference such as serf#359 is an issue of that project on GitHub.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 import attrs

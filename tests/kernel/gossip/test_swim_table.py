@@ -1,7 +1,5 @@
 """The order in which members are probed, and the choice of random members."""
 
-from __future__ import annotations
-
 from random import Random
 
 from dynamo.kernel.gossip.swim.member import Liveness

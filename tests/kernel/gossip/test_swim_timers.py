@@ -3,8 +3,6 @@
 Many tables are those of memberlist's suspicion_test.go, awareness_test.go and util_test.go.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

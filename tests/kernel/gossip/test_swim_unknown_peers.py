@@ -1,7 +1,5 @@
 """Protection against strangers in a cluster without a secret, where anybody can send datagrams."""
 
-from __future__ import annotations
-
 import random
 from copy import deepcopy
 from typing import Any

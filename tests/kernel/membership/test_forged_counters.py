@@ -1,7 +1,5 @@
 """A false counter in a record or bucket from outside does not change what a node gives out next."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.errors import BadRequest

@@ -1,7 +1,5 @@
 """Full disks do not hold up the ring change that gives them free space."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

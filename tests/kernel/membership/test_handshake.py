@@ -1,8 +1,6 @@
 """The handshake with a member that appears. The node relies on it only after bucket states were
 exchanged."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests which members a host with disks asks the ring for."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

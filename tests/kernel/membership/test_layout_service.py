@@ -1,7 +1,5 @@
 """The layout that each member uses, when members are killed, removed and come back."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.ring.layout.layout import Layout, are_compatible, without_members

@@ -1,7 +1,5 @@
 """The ring stays one ring if members are down, cut off, slow, faulty or have lost their disks."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import patch
 

@@ -1,7 +1,5 @@
 """Random failures during ring changes end in one ring."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.support.cluster import GossipCluster

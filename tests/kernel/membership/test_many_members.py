@@ -1,8 +1,6 @@
 """The work that one more member causes: the requests that members send, and the members they
 check."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from itertools import islice

@@ -1,8 +1,6 @@
 """When a node begins to serve: alone, when it joins, after a restart, without its disk, or with a
 name that is taken."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Membership of several nodes together: whatever separated them, they end with one view."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.errors import NotReady

@@ -1,8 +1,6 @@
 """The view that a node has of the other members: their health, the ring, and the events that it
 reports."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure

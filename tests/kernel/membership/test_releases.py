@@ -1,7 +1,5 @@
 """Members that run different releases. Each is today's code with another range of versions."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

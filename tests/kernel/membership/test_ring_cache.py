@@ -1,7 +1,5 @@
 """The cache of rings, which are built outside the reactor's thread."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred, gatherResults

@@ -1,7 +1,5 @@
 """A node whose disk was reset to an earlier state takes a new actor epoch before it serves."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 from unittest.mock import Mock

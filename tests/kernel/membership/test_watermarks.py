@@ -1,7 +1,5 @@
 """The commit numbers seen from other members are on disk as early as the data of their messages."""
 
-from __future__ import annotations
-
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records.commit_summary import WATERMARK_PREFIX, CommitWatermarkStore
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin

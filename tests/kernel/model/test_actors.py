@@ -1,7 +1,5 @@
 """Tests of the names of actors, in full and as people see them."""
 
-from __future__ import annotations
-
 from random import Random
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """The merge of bucket states, which never undoes a request that succeeded."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

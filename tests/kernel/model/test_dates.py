@@ -1,7 +1,5 @@
 """The dates of versions, under any history of the clock."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import pytest

@@ -1,7 +1,5 @@
 """Hybrid logical clocks: their stamps always rise and stay close to the wall clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from hypothesis import given

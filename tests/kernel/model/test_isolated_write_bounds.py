@@ -1,7 +1,5 @@
 """Which versions outlive a deleted bucket, and what they keep of their history."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

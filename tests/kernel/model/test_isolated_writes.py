@@ -1,7 +1,5 @@
 """Which writes belong to the bucket that was made again while their node was cut off."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

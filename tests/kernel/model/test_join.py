@@ -1,7 +1,5 @@
 """Merging is a join, on the records that writes, retries, conditions and locks make."""
 
-from __future__ import annotations
-
 from functools import reduce
 from itertools import permutations
 from random import Random

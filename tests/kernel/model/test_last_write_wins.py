@@ -1,7 +1,5 @@
 """Buckets that keep only the latest version: it survives whatever order messages take."""
 
-from __future__ import annotations
-
 from random import Random
 
 from hypothesis import given, settings

@@ -5,8 +5,6 @@ clients give up. The judge knows only what clients asked and were told, and the 
 members.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

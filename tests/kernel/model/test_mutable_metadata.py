@@ -1,7 +1,5 @@
 """Notes of versions, which clients change while others replace the version."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable
 from typing import Any

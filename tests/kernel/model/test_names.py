@@ -1,7 +1,5 @@
 """The names of buckets and files, which are kept exactly as sent or refused."""
 
-from __future__ import annotations
-
 import posixpath
 from urllib.parse import unquote_to_bytes
 

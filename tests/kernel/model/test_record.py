@@ -1,7 +1,5 @@
 """Records, compared with an oracle that keeps whole histories, and the laws of their merge."""
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import dataclass, field
 from typing import Any

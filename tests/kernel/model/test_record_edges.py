@@ -1,7 +1,5 @@
 """Exact results of record operations. All replicas and releases must compute the same ones."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

@@ -1,7 +1,5 @@
 """Reserved dots: none is given out twice, and none claims a version that its write has not seen."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

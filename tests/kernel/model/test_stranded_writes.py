@@ -1,7 +1,5 @@
 """Which bucket inherits the late writes to a deleted one, and which of them are set aside."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

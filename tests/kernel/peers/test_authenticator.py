@@ -1,7 +1,5 @@
 """No byte passes to or from a peer that has a certificate, but lacks a required proof."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A batch queue sends all operations that wait for one peer in one request, within limits."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from types import SimpleNamespace
 from typing import Any

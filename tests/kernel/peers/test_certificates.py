@@ -1,7 +1,5 @@
 """The certificates that clients and members see, with real TLS but without a network."""
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

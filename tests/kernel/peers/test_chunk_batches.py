@@ -1,7 +1,5 @@
 """Chunks for one peer share a request, and each has an outcome of its own."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """An absent, a corrupt and an unreadable chunk are different results on the wire."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import fail
 from twisted.internet.task import Clock

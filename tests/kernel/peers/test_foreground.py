@@ -1,8 +1,6 @@
 """The time that clients wait for small object requests, up to the first byte of the
 answer, is measured."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

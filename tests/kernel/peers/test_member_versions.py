@@ -1,7 +1,5 @@
 """What is sent to, and accepted from, a member depends on its protocol version."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

@@ -1,7 +1,5 @@
 """The connections to peers are kept, reused and closed."""
 
-from __future__ import annotations
-
 import gzip
 from typing import Any
 

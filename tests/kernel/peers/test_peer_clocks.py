@@ -1,7 +1,5 @@
 """Nodes whose wall clocks differ: signed requests between them, and the time for access."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

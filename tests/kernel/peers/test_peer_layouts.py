@@ -1,7 +1,5 @@
 """Requests between nodes with different layouts, and the layouts and votes that a node stores."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

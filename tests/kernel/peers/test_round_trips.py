@@ -1,7 +1,5 @@
 """The number of round trips that requests need between distant sites, in virtual time."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

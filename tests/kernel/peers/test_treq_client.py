@@ -1,7 +1,5 @@
 """The HTTP client makes URLs from the addresses of peers."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.testing import MemoryReactorClock

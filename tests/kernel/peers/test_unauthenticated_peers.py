@@ -1,7 +1,5 @@
 """With a secret, a node reads no large request of a client that is not a member."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

@@ -1,7 +1,5 @@
 """Counting the answers to reads and writes, compared with all ways in which they may end."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from typing import Any

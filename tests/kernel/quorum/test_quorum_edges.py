@@ -1,7 +1,5 @@
 """The boundaries of quorum counting and of the purge barriers."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.kernel.model.record import EMPTY, Record

@@ -1,7 +1,5 @@
 """A queue of timeouts that share one timer."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import pytest

@@ -1,8 +1,6 @@
 """A node drops a record that it no longer owns, but only after it has seen that every
 owner holds it."""
 
-from __future__ import annotations
-
 import json
 from itertools import pairwise
 from typing import Any

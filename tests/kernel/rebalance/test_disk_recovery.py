@@ -1,7 +1,5 @@
 """A node that lost its disk gets its records back from the other owners."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A leaving member has its records verified in bulk, and repairs those that fail one by one."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from unittest.mock import patch

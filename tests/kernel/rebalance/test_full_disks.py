@@ -1,7 +1,5 @@
 """A ring change and the freeing of space do not wait for each other."""
 
-from __future__ import annotations
-
 from tests.support.transfers import (
     cluster_of,
     count,

@@ -1,7 +1,5 @@
 """Tests of hints during a ring change: their records also reach the future owners."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES

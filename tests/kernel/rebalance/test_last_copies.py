@@ -1,7 +1,5 @@
 """A ring change never gives up data on the strength of an error."""
 
-from __future__ import annotations
-
 import errno
 from itertools import product
 

@@ -1,7 +1,5 @@
 """The proof that a restarted owner still has the copies that it has verified."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.kernel.rebalance.owner_restarts import has_kept_data

@@ -1,7 +1,5 @@
 """Before the ring changes, the future owners copy their records from all nodes that have them."""
 
-from __future__ import annotations
-
 import itertools
 from functools import partial
 

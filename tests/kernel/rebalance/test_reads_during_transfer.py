@@ -1,7 +1,5 @@
 """Tests of linearizable reads while a future owner's disk is full."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.errors import QuorumNotMet, StorageFull

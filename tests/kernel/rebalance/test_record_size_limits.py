@@ -1,8 +1,6 @@
 """The number and size of a file's versions are limited, and a record that is too large
 holds up no others."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The ring changes that an operator can ask for, and the report of their progress."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock

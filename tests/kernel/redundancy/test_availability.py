@@ -1,7 +1,5 @@
 """The availability rules, compared with trying every failure on real preference lists."""
 
-from __future__ import annotations
-
 from itertools import combinations
 from random import Random
 

@@ -1,7 +1,5 @@
 """A missed write is reported even if no hint of it is left."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from unittest.mock import patch
 

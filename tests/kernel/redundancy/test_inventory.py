@@ -1,7 +1,5 @@
 """Tests that reported redundancy follows the disks, while no repair task runs."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock, patch
 
 import pytest

@@ -1,7 +1,5 @@
 """What proves that a member's files are elsewhere, so that it may be removed."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.kernel.redundancy.test_rule_edges import LAST, RING

@@ -1,7 +1,5 @@
 """Exact values of the redundancy rules at their boundaries."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 

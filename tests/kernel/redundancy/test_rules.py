@@ -1,7 +1,5 @@
 """Tests of the rules for the redundancy of files and partitions, against brute force."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 import attrs

@@ -1,7 +1,5 @@
 """Tests of the memory of S3 requests."""
 
-from __future__ import annotations
-
 from twisted.internet.task import Clock
 
 from dynamo.kernel.model.bucket import Bucket, BucketProperties

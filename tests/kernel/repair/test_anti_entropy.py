@@ -1,8 +1,6 @@
 """Anti-entropy finds what differs between owners, makes them equal, and costs little if little
 differs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

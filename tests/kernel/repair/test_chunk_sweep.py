@@ -1,7 +1,5 @@
 """The removal of chunks that no record references."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred
 

@@ -1,7 +1,5 @@
 """Clients do not notice corruption on one node, and the copies of other nodes repair it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Hinted handoff brings every hint to its owner, also after interruptions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

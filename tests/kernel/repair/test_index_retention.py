@@ -1,7 +1,5 @@
 """The task `retention` keeps the index in memory, and loads it after a start."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Files that clients store through nodes which do not know that their bucket was made again."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partialmethod
 from typing import Any

@@ -1,7 +1,5 @@
 """Packing puts the rows of records closer together, and changes nothing else."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A cluster gives up nothing that its drives have only misread."""
 
-from __future__ import annotations
-
 from contextlib import contextmanager
 from unittest.mock import patch
 

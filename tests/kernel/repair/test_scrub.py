@@ -1,7 +1,5 @@
 """The scrub: it verifies all data on a disk at a limited rate, and has damage repaired."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Late writes to a deleted bucket are set aside if another bucket has taken its name."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Models of purging tombstones: no dot is used twice, and no deleted version comes back."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 

@@ -1,7 +1,5 @@
 """Tombstones are deleted once all members agree, and deleted objects do not come back."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

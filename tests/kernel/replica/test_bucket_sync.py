@@ -1,7 +1,5 @@
 """Members exchange the differences of their bucket tables."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 from twisted.internet.defer import Deferred, succeed

@@ -1,7 +1,5 @@
 """A node frees a chunk only if the nodes that take over have verified their own."""
 
-from __future__ import annotations
-
 from itertools import permutations
 from unittest.mock import Mock, patch
 

@@ -1,7 +1,5 @@
 """Other repairs leave a backlog to hinted handoff, but only while it shrinks."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest

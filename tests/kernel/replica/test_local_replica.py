@@ -1,7 +1,5 @@
 """A node answers a batch of requests from a peer."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import CancelledError, Deferred, fail
 

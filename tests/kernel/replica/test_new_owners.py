@@ -1,7 +1,5 @@
 """A bucket gets more copies of each file. The new owners have none at first."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

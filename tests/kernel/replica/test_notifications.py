@@ -1,7 +1,5 @@
 """Requests that are repeated until an unreachable member returns."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 from twisted.internet.defer import fail, succeed

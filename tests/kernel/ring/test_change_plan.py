@@ -1,8 +1,6 @@
 """The plan of a ring change, compared with simple calculations, and the changes that are
 refused."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

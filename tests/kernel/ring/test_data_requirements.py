@@ -1,7 +1,5 @@
 """The data that a node must pull before the ring changes, compared with simple definitions."""
 
-from __future__ import annotations
-
 from itertools import combinations
 
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Tests how hosts with disks get their shares, and divide them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from random import Random

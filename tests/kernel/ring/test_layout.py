@@ -5,8 +5,6 @@ of its layout. A read asks a majority in the ring that its layout reads from. Th
 these majorities and checks that they have a node in common.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import cache
 from itertools import combinations, pairwise

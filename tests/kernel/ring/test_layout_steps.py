@@ -1,7 +1,5 @@
 """The reasons why the next step of a ring change has to wait."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

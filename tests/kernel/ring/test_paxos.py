@@ -5,8 +5,6 @@ they crash. Messages are lost, repeated or late. The test sees from the acceptor
 values were chosen, even if no proposer learns of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from random import Random
 

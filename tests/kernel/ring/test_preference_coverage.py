@@ -1,7 +1,5 @@
 """The nodes that a listing asks, so that R of them answer for each partition."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from hypothesis import given, settings

@@ -1,7 +1,5 @@
 """Preference lists: the first N healthy nodes, and the owner that each fallback replaces."""
 
-from __future__ import annotations
-
 import attrs
 from hypothesis import given
 from hypothesis import strategies as st

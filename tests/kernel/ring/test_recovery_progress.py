@@ -1,7 +1,5 @@
 """The progress of a node that recovers the data of a lost disk."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

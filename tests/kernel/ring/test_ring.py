@@ -1,7 +1,5 @@
 """The promises of the ring, some of them compared with a simple oracle."""
 
-from __future__ import annotations
-
 import os
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """Placement, votes and plans in a ring whose hosts have several members."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from hypothesis import given, settings

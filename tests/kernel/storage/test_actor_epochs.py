@@ -1,7 +1,5 @@
 """A node starts a new actor epoch when a record with its own dots leaves its disk."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.kernel.model.record import Record

@@ -1,7 +1,5 @@
 """The bodies of small files are stored apart from their records."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

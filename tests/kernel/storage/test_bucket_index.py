@@ -1,7 +1,5 @@
 """Tombstones of buckets, keys and grants cost disk space only, and nothing deleted returns."""
 
-from __future__ import annotations
-
 import hashlib
 from random import Random
 from unittest.mock import patch

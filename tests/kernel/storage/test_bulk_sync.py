@@ -1,7 +1,5 @@
 """Tests of when `syncfs` is used, and that its errors are reported."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

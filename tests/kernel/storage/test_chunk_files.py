@@ -1,7 +1,5 @@
 """The file of a chunk: ranges read little and are never wrong, compressed or not."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

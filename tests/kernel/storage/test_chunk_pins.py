@@ -1,7 +1,5 @@
 """A chunk is freed when its last use has ended, and not before."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 import pytest

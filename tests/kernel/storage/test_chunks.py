@@ -1,7 +1,5 @@
 """Tests that every chunk store keeps the same promises, and tests of chunks in files."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

@@ -1,8 +1,6 @@
 """A copied data directory gets a new actor name, and only one of two processes with one
 name goes on."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from pathlib import Path
 from random import Random

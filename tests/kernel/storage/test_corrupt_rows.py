@@ -1,7 +1,5 @@
 """Corrupt rows on one disk: how a node answers and writes until they are repaired."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

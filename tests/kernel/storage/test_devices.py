@@ -1,7 +1,5 @@
 """The ids by which members notice that they share a disk."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

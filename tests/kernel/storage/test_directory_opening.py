@@ -1,7 +1,5 @@
 """A node refuses a data directory whose parts are absent or foreign, and repairs damaged ones."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Random tests of every storage engine, with a dictionary as the model."""
 
-from __future__ import annotations
-
 import tempfile
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests that every storage engine keeps the same promises."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable, Iterator

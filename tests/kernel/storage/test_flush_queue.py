@@ -1,7 +1,5 @@
 """A flush delays the writes that need it, and no others."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The files that a NAS or macOS puts into every folder are neither chunks nor labels."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from dynamo.kernel.storage.disk.label import (

@@ -1,7 +1,5 @@
 """Group commit, run step by step without threads or a clock."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A disk that hangs gets no more work than it has, and works again when it answers."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A hint is kept until its owner has acknowledged the record, and then it is dropped."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

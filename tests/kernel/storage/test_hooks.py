@@ -1,7 +1,5 @@
 """The extensions of the commit, and the rows of features in a store that runs without them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dynamo.kernel.model.formats.proposals import Proposal

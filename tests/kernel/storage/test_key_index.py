@@ -1,8 +1,6 @@
 """The key index and the Merkle trees agree with the stored records after every step, and after a
 crash at any time."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

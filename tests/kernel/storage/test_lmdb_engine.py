@@ -1,7 +1,5 @@
 """The LMDB engine uses old pages again, survives disk faults, and protects its files."""
 
-from __future__ import annotations
-
 import fcntl
 import mmap
 import os

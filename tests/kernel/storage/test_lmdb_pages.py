@@ -1,8 +1,6 @@
 """`LmdbPageAccessor` finds pages in LMDB's file, and lets the system read them while the node
 works."""
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os

@@ -1,7 +1,5 @@
 """The store knows which long values the system has kept in memory."""
 
-from __future__ import annotations
-
 import mmap
 
 import pytest

@@ -1,7 +1,5 @@
 """Real chunk files and stores on a device that disagrees with the page cache, or misreads."""
 
-from __future__ import annotations
-
 import errno
 import os
 from contextlib import closing, contextmanager

@@ -1,7 +1,5 @@
 """A node copes with folders and files that disappear from its data directory."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

@@ -1,8 +1,6 @@
 """Changes of a node's state take effect once they are on disk, even if their request was
 cancelled."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A node that finds its disk slow reads from it in other threads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import pytest

@@ -1,7 +1,5 @@
 """The commit jobs that erase records for good. They must also run on a full disk."""
 
-from __future__ import annotations
-
 import pytest
 from twisted.internet.defer import Deferred
 

@@ -1,7 +1,5 @@
 """The records on one node: reads, writes, references to chunks, and totals."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The recount after a crash works in bounded pieces, and erases nothing on a guess."""
 
-from __future__ import annotations
-
 import random
 import tracemalloc
 from pathlib import Path

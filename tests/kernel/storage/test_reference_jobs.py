@@ -3,8 +3,6 @@
 The tests count only a few chunks at once, so that short lists show the same as long ones.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The references that a replica keeps for the parts of an object that it does not have yet."""
 
-from __future__ import annotations
-
 import pytest
 from msgspec.structs import replace
 

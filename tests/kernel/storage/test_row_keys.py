@@ -1,7 +1,5 @@
 """Rows for keys that are longer than the storage engine allows."""
 
-from __future__ import annotations
-
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

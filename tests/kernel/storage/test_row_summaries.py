@@ -1,7 +1,5 @@
 """A record is read without its long lists of chunks, and a part of a list without the rest."""
 
-from __future__ import annotations
-
 import random
 from itertools import accumulate
 from pathlib import Path

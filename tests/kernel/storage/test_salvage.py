@@ -1,7 +1,5 @@
 """A damaged store is recognised without LMDB, and rebuilt from what can be read."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

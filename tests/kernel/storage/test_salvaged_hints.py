@@ -1,7 +1,5 @@
 """After a rebuild of its store, a node has a hint for each copy that it keeps for others."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.kernel.model.bucket import BucketProperties

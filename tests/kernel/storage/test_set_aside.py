@@ -1,7 +1,5 @@
 """Set-aside files are not served, and survive everything but their discarding."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Measured sizes, the reserve, and deletes on a full disk."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

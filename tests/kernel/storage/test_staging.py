@@ -1,7 +1,5 @@
 """Tests of group syncs on real files: their order, their errors, and the saved byte counts."""
 
-from __future__ import annotations
-
 import errno
 import os
 from concurrent.futures import ThreadPoolExecutor

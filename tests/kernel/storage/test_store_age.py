@@ -1,7 +1,5 @@
 """What the rows of `meta` reveal about the releases that have used a store."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.kernel.storage.facts import RELEASE, write_fact

@@ -1,7 +1,5 @@
 """A store names its format, and a release refuses formats that it does not know."""
 
-from __future__ import annotations
-
 import pytest
 
 from dynamo.errors import StorageFault

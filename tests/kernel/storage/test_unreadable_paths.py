@@ -1,7 +1,5 @@
 """A path that cannot be examined does not count as absent, so nothing is created or erased."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

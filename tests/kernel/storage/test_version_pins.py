@@ -1,7 +1,5 @@
 """Which chunks of a dropped version stay for its readers."""
 
-from __future__ import annotations
-
 from itertools import product
 
 import pytest

@@ -1,7 +1,5 @@
 """The encoding of stored and sent data: values come back unchanged, and damage is detected."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Detection of a disk that was restored to an earlier state."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -1,8 +1,6 @@
 """Context tokens: a client's token gives back its context, and forged or damaged ones are
 refused."""
 
-from __future__ import annotations
-
 import base64
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """Tests that the wire and the store change only under a new number. CONTRIBUTING.md says how."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """The growth of a count per second, measured over the last minute."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The traffic of a node: the rate, the slowest requests and the failures of the last hour."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Runs releases from git's history, and archives what they store."""
 
-from __future__ import annotations
-
 import argparse
 import io
 import time

@@ -1,7 +1,5 @@
 """Makes a release store each kind of data that it knows. Add a step for each new kind."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """The nodes that write or open an archive: a cluster of three, its mirror, and a spare node."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import signal

@@ -1,7 +1,5 @@
 """An archive: the folders that a release has written, and a manifest of what they contain."""
 
-from __future__ import annotations
-
 import errno
 import os
 import tarfile

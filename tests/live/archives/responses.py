@@ -1,7 +1,5 @@
 """The responses of a release, reduced to the facts that later releases must repeat."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterator

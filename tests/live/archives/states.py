@@ -3,8 +3,6 @@
 In each archive, n3 was stopped first, and has missed writes and deletes. It also starts last.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager

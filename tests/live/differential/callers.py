@@ -1,7 +1,5 @@
 """The kinds of access keys and other callers, and how a node gets them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from itertools import combinations

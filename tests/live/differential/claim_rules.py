@@ -1,7 +1,5 @@
 """Policy statements that use a claim in every way. Each guards a bucket of its own."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import product
 from random import Random

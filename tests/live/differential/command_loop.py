@@ -4,8 +4,6 @@ Each line of the input has the arguments and variables of a command as JSON. The
 with its exit status, output and error output.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 

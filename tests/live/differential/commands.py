@@ -1,7 +1,5 @@
 """Runs an operator's script with the `dynamo` command of one build, without a terminal."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

@@ -3,8 +3,6 @@
 A predicate excuses one change of one case. Its docstring is the wrong result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 

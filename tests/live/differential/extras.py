@@ -9,8 +9,6 @@ An extra has one of these forms:
     {…}                a JSON body
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from random import Random

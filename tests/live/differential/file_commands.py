@@ -1,7 +1,5 @@
 """Runs each file command on each kind of path as each kind of caller, and records its effect."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Iterator

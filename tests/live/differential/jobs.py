@@ -3,8 +3,6 @@
 Files fail through a quota, a narrow key, siblings, a broken link or a missing source.
 """
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

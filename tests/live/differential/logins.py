@@ -1,7 +1,5 @@
 """Logs in with claims of every shape and of growing size, and records what each session may do."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterator

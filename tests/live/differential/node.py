@@ -3,8 +3,6 @@
 Only the change and the delete of a bucket are translated, for a build that spells them otherwise.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """The requests of real clients: those that botocore builds, and the manual's examples for curl."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from functools import partial

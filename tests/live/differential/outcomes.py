@@ -1,7 +1,5 @@
 """Records what a case did as named facts, and compares the records of two builds."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Records what the installation of one build requires."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

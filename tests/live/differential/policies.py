@@ -1,7 +1,5 @@
 """Sends every operation as each kind of caller, and under random policies of growing size."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator

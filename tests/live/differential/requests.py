@@ -1,7 +1,5 @@
 """Sends each request to a bucket of its own, and records the response and the bucket's state."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

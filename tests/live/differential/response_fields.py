@@ -1,7 +1,5 @@
 """Records the JSON fields that `/openapi.json` declares for the responses of each route."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Restores two snapshots into versioned buckets in use. Each file has its own seeded history."""
 
-from __future__ import annotations
-
 import json
 from random import Random
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Loads configurations as a new node of one build does, and records the resulting values."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 Many tables and columns appear only in rare states of a cluster, so a script would miss some.
 """
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Programs of the last release get the same results from this one."""
 
-from __future__ import annotations
-
 import json
 import os
 import tomllib

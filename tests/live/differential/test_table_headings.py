@@ -1,7 +1,5 @@
 """The command's tables gain columns only at the end."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

@@ -1,7 +1,5 @@
 """Mutate the safety rules, and fail if a mutant of a gated rule survives without a reason."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

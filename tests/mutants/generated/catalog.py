@@ -1,7 +1,5 @@
 """Reads the areas' TOML files. It does not need mutmut, so the first tier can check them."""
 
-from __future__ import annotations
-
 import ast
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The notation for the lines that a mutant changes, as in `if age «< => <=» limit:`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

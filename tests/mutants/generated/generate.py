@@ -3,8 +3,6 @@
 `mutmut run` itself skips decorated functions, and many of the rules are properties.
 """
 
-from __future__ import annotations
-
 import ast
 import dataclasses
 import gc

@@ -3,8 +3,6 @@
 All limits count CPU time, so the load of the machine changes no result.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import importlib

@@ -1,7 +1,5 @@
 """The TOML files name only what exists, so that no rename fails the weekly run."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The stage of a story: whole simulated nodes, a client, and requests that are lost or late."""
 
-from __future__ import annotations
-
 import reprlib
 from collections.abc import Callable
 from contextlib import contextmanager

@@ -9,8 +9,6 @@ A client knows only its requests and their answers. From these follows what a re
 This module uses no code of the store.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """An S3 client with TLS that keeps changing a bucket, whose live data stays the same size."""
 
-from __future__ import annotations
-
 import http.client
 import random
 import re

@@ -4,8 +4,6 @@ Other nodes know only the relay's port. It passes on TCP and UDP. What it holds 
 but complete, as after a fault of the network.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -12,8 +12,6 @@ write fails, the client cannot know whether it took effect. So it counts an erro
 key again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

@@ -1,7 +1,5 @@
 """Clients that write and delete through S3 while the nodes are killed in turn."""
 
-from __future__ import annotations
-
 import random
 import re
 import time

@@ -1,7 +1,5 @@
 """The subcommands `dynamo key make`, `allow`, `disallow`, `rotate`, `rm` and `ls`."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys

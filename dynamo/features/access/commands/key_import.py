@@ -1,7 +1,5 @@
 """The subcommand `dynamo key import`."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, dataclass, field, replace
 from shlex import quote

@@ -1,7 +1,5 @@
 """Finds and describes access keys for the subcommands of `dynamo key`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The subcommands `dynamo key policy` and `dynamo key check`."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, BinaryIO
 

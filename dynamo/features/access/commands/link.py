@@ -1,7 +1,5 @@
 """The subcommand `dynamo link`, which prints a presigned URL."""
 
-from __future__ import annotations
-
 import click
 
 from dynamo.cli_support.option_types import DURATION, SIZE

@@ -1,7 +1,5 @@
 """Reads the users, access keys and policies in the file of `mc admin cluster iam export`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field

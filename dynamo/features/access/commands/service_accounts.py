@@ -1,7 +1,5 @@
 """The option `--service-accounts`, and the warning about the accounts that a change leaves out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from shlex import quote

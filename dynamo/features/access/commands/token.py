@@ -1,7 +1,5 @@
 """The subcommand `dynamo token rotate`."""
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path

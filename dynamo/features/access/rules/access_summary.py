@@ -1,7 +1,5 @@
 """Describes a client's effective permissions in words, for the console and the CLI."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from math import inf

@@ -1,7 +1,5 @@
 """In-memory index of access keys and grants, so that authorization needs no other node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Literal

@@ -4,8 +4,6 @@ An ACL names the owner and grants permissions; it never denies. See "Access cont
 overview" in the AWS documentation.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

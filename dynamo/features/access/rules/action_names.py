@@ -4,8 +4,6 @@ A route names an S3 action, a composite action (`decision.COMPOSITE_ACTIONS`), o
 its action, such as "read". Decisions and policies never see a class.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from dynamo.features.access.rules.access_table import Action

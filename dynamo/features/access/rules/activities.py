@@ -1,7 +1,5 @@
 """Groups all actions on a bucket into the activities that reports on access name."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from dynamo.features.access.rules.s3_actions import ACTIONS

@@ -3,8 +3,6 @@
 This is not S3's "public", which leaves out an Allow for one network, and includes one for all keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 from typing import Literal

@@ -4,8 +4,6 @@ The parser rejects every element that could apply to this store but that it cann
 "IAM JSON policy elements reference" in the AWS documentation.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The access settings of a bucket: ACL, policy, public access block and object ownership."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 import attrs

@@ -1,7 +1,5 @@
 """Finds the anonymous operations whose permission depends on what a shared cache cannot check."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import attrs

@@ -1,7 +1,5 @@
 """Finds statements whose claim keys do not fit the issuers and trust rules of the cluster."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Protocol

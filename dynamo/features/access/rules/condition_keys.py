@@ -3,8 +3,6 @@
 See "Condition keys for Amazon S3" and "AWS global condition context keys" in the AWS documentation.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from urllib.parse import unquote

@@ -1,7 +1,5 @@
 """Derives the values of condition keys, such as `aws:SourceIp`, from an operation."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -3,8 +3,6 @@
 See "Elements of a CORS configuration" in the AWS documentation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

@@ -13,8 +13,6 @@ address. The first decision keeps a client from evading a `Deny` by posing as a 
 Temporary credentials get the decision for their parent key, unless `session_limits` denies more.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple

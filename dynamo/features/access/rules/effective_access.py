@@ -7,8 +7,6 @@ or a statement begins to apply. Of the ACLs of single files, only those that mak
 of its uploads are considered.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Literal

@@ -11,8 +11,6 @@ older states, so a revoked key never reappears.
     \\0first                             the ID of the first key, which owns ownerless buckets
 """
 
-from __future__ import annotations
-
 from typing import Literal, get_args
 
 import msgspec

@@ -1,7 +1,5 @@
 """Matches statements against all requests under a prefix, in a client's favor or against it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Finds grants whose prefix covers more or less than it suggests."""
 
-from __future__ import annotations
-
 from dynamo.text.setting_changes import ChangeWarning
 
 

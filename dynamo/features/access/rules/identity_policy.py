@@ -1,7 +1,5 @@
 """Evaluates the identity policy of an access key, which may have several documents."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import attrs

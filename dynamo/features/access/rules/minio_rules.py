@@ -3,8 +3,6 @@
 `tests/clients/test_key_import.py` compares them with a real MinIO.
 """
 
-from __future__ import annotations
-
 import posixpath
 import re
 from collections.abc import Iterable, Mapping

@@ -3,8 +3,6 @@
 The advice ignores the file's ACL and tags, so that it does not reveal whether the file exists.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from shlex import quote

@@ -1,7 +1,5 @@
 """Finds the keys whose uploads belong to a bucket's owner only because its policy names them."""
 
-from __future__ import annotations
-
 import re
 
 from dynamo.features.access.rules.access_table import AccessTable

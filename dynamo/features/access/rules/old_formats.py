@@ -1,7 +1,5 @@
 """Finds the statements of stored policies whose meaning release 0.6.0 has corrected."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dynamo.features.access.rules.condition_keys import ANONYMOUS, KEYS_OF_ANONYMOUS, SHORT_ARN

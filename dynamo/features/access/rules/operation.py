@@ -4,8 +4,6 @@ Routes parse their requests into these types. Policies see nothing else, so a cl
 condition by spelling a request differently, or satisfy one with a header that has no effect.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Literal
 

@@ -4,8 +4,6 @@
 policy elements: Variables and tags" in the AWS documentation.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import glob
 import re

@@ -4,8 +4,6 @@ A claim key is `QUALIFIER:CLAIM`. The qualifier is `jwt` as in MinIO, the issuer
 scheme as on AWS, or the issuer's name.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Collection, Mapping

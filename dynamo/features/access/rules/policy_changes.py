@@ -1,7 +1,5 @@
 """Compares two policies by their text. Statements that differ count as matching other requests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 

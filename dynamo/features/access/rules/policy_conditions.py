@@ -4,8 +4,6 @@ All conditions must hold; within one, any value may match. See "IAM JSON policy 
 operators" and "Condition keys for Amazon S3" in the AWS documentation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache, partial

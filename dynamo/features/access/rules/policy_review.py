@@ -1,7 +1,5 @@
 """Finds valid statements that cannot match."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dynamo.features.access.rules.condition_keys import (

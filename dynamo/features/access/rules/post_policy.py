@@ -4,8 +4,6 @@ Every form field needs a condition. See "Creating a POST policy" in the AWS docu
 messages match AWS's, because users search for them.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

@@ -4,8 +4,6 @@ Grants and the key's policy only suggest names. `decide` confirms each, so a Den
 session policy counts as it does for a request. Nothing here grants a permission.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice

@@ -3,8 +3,6 @@
 See "Mapping of ACL permissions and access policy permissions" in the AWS documentation.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Literal, get_args
 
 import attrs

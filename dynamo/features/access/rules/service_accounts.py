@@ -3,8 +3,6 @@
 Each account is a key of its own, so a change of its user does not reach it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 

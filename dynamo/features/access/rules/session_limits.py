@@ -1,7 +1,5 @@
 """The limits of temporary credentials, which apply on top of their parent key's permissions."""
 
-from __future__ import annotations
-
 from dynamo.features.access.rules.bucket_policy import parse_identity_policy
 from dynamo.features.access.rules.identity_policy import SILENT, PolicyResult, apply_session_policy
 from dynamo.features.access.rules.operation import AccessOperation, VerifiedSession

@@ -4,8 +4,6 @@ boto3 still presigns with it in eight regions, including us-east-1, and some oth
 headers with it. See "Signing and authenticating REST requests" in the AWS documentation.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 from collections.abc import Iterable, Iterator

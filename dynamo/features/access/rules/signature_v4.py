@@ -4,8 +4,6 @@ See "Signature Version 4 signing process" in the AWS documentation. S3's rules a
 encoded once and is not normalized.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

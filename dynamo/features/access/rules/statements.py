@@ -3,8 +3,6 @@
 An explicit Deny overrides any Allow. No maintained library evaluates such policies outside AWS.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import cached_property

@@ -3,8 +3,6 @@
 The token's groups are enough to gain access. Whatever takes access away sees all groups.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.features.access.rules.patterns import bind_variable, list_variables

@@ -1,7 +1,5 @@
 """Plans the changes of one bucket. The node's own rules judge each step."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from shlex import quote
 from typing import Any

@@ -1,7 +1,5 @@
 """Parses the file of `dynamo apply`. Settings get the names and values of the REST API."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping

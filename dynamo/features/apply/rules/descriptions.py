@@ -1,7 +1,5 @@
 """Describes the changes of a plan, with their old and new values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Validates documents in AWS's JSON forms with the node's parsers, and locates their errors."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Sequence

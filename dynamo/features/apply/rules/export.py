@@ -1,7 +1,5 @@
 """Writes the state of a cluster as a file for `dynamo apply`. Default values are left out."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from itertools import count

@@ -1,7 +1,5 @@
 """The policies that a key has while a run changes the buckets."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from fnmatch import fnmatchcase
 

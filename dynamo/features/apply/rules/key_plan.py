@@ -1,7 +1,5 @@
 """Plans the changes of one access key."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Collection, Iterator
 from shlex import quote

@@ -1,7 +1,5 @@
 """Warns of what stays public or valid although the file does not name it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from shlex import quote
 

@@ -1,7 +1,5 @@
 """Reads the settings of a bucket that are small mappings: lock, block, website and tags."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

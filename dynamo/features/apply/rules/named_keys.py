@@ -1,7 +1,5 @@
 """Finds the key that an entry means if no key has its ID, but `dynamo key make` gave that name."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.features.apply.rules.declaration import Entry

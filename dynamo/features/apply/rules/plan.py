@@ -4,8 +4,6 @@ Whatever takes a permission away comes before whatever gives one. So after any n
 client has no permission that it neither had nor is declared to have.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 
 from dynamo.features.access.rules.bucket_policy import parse_policy

@@ -1,7 +1,5 @@
 """The state of a cluster's buckets and keys, in the forms of the REST API."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The requests of a plan, and their order."""
 
-from __future__ import annotations
-
 from enum import IntEnum, auto
 from typing import NamedTuple
 from urllib import parse

@@ -1,7 +1,5 @@
 """What the command and the routes under `/v1/apply` agree on."""
 
-from __future__ import annotations
-
 import msgspec
 
 CHECK_BYTES_MAX = 8 * 1024 * 1024

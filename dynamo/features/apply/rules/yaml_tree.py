@@ -4,8 +4,6 @@ Only JSON's literals have a type. `no`, `2012-10-17` and `007` stay text, and ea
 own. No error quotes the file, where a user may have put a secret.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterator

@@ -1,7 +1,5 @@
 """The directory and passphrase arguments common to all `dynamo backup` subcommands."""
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

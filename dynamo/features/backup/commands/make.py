@@ -1,7 +1,5 @@
 """`dynamo backup make`: save a snapshot, verify it, prune, and report to the cluster."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """The options and the summary of `dynamo backup restore`."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ A page of the previous snapshot is reused if the change feed reports nothing in 
 all its blobs exist. Other ranges are listed, and only new content is downloaded.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from itertools import chain, groupby, pairwise

@@ -4,8 +4,6 @@ Each page's key range is listed first, and only missing or unreadable files are 
 interrupted restore resumes where it stopped. The node checks again before storing each file.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import nullcontext

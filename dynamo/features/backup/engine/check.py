@@ -1,7 +1,5 @@
 """Verifies a backup's blobs, and that every blob referenced by a snapshot exists."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """The HTTP client with which `dynamo backup` calls the cluster."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import msgspec

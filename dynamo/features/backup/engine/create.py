@@ -1,7 +1,5 @@
 """Writes one snapshot of a cluster."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from threading import Lock

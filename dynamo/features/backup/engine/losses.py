@@ -1,7 +1,5 @@
 """Finds the buckets that lost most of their files between two snapshots."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Reads and writes a snapshot's file lists: indexes and pages (see `rules.snapshots`)."""
 
-from __future__ import annotations
-
 import sqlite3
 import zlib
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The progress bar and per-file messages of `dynamo backup`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from threading import Lock
 

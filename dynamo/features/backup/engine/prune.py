@@ -3,8 +3,6 @@
 The caller holds the writers' lock, so no backup starts to reference a blob in between.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, suppress

@@ -3,8 +3,6 @@
 Files are written atomically. A snapshot is written last, when all its blobs are on the disk.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

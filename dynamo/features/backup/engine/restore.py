@@ -1,7 +1,5 @@
 """Restores the buckets of a snapshot: `dynamo backup restore`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

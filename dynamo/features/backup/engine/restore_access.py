@@ -1,7 +1,5 @@
 """Restores keys, grants and access settings, and reports how they differ from the snapshot."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial, reduce
 

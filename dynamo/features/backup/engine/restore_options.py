@@ -1,7 +1,5 @@
 """The options of a restore, as the command line gives them."""
 
-from __future__ import annotations
-
 import attrs
 
 

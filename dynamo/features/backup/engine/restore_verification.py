@@ -1,7 +1,5 @@
 """Finds the saved files that the cluster lists but cannot read."""
 
-from __future__ import annotations
-
 from dynamo.client.failure import Failure
 from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.rules.manifest import SavedBucket

@@ -1,7 +1,5 @@
 """Transfers a cluster's revocations in segments, of which each backup adds only the new ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from math import inf
 

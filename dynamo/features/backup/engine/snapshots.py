@@ -1,7 +1,5 @@
 """Searches the snapshots other than the one being restored."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Removes the access of anonymous clients from a bucket that is restored under another name."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from dynamo.features.access.rules import acl, bucket_policy

@@ -1,7 +1,5 @@
 """The names of the bucket table entries that a backup treats as permissions."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from dynamo.features.access.rules.entries import parse_grant_entry_name

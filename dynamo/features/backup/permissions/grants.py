@@ -3,8 +3,6 @@
 Revocations are matched by the name of the bucket, because each restore gives it a new id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """Merges the permission history recorded in all snapshots of a backup."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """Decides what a restore does with an access key."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import reduce
 from typing import Literal

@@ -1,7 +1,5 @@
 """Reads the catalogs that release 0.4.0 has saved, which lack `Catalog.permissions`."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from dynamo.features.access.rules.entries import key_id_of

@@ -1,7 +1,5 @@
 """The access settings of restored buckets, and the ACLs of restored files."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 import msgspec

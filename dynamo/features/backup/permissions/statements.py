@@ -3,8 +3,6 @@
 Where no exact result can be expressed, the result allows less.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from typing import Any

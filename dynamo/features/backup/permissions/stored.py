@@ -3,8 +3,6 @@
 A restore preserves their timestamps, so they remain comparable in all later clusters.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

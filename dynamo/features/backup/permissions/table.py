@@ -1,7 +1,5 @@
 """Reads the permissions in the bucket table, and applies the changes of a restore."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial

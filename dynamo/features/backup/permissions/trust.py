@@ -1,7 +1,5 @@
 """Decides which issuers and trust rules a restore adds, updates or removes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Literal, NamedTuple
 

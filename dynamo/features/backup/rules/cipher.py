@@ -5,8 +5,6 @@ from the passphrase by scrypt (RFC 7914). Blob names are keyed hashes, so they d
 the backup contains a known file.
 """
 
-from __future__ import annotations
-
 import hashlib
 import unicodedata
 from collections.abc import Callable

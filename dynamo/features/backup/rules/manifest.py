@@ -3,8 +3,6 @@
 See docs/internals/features/backup.md.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

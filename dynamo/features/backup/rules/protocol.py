@@ -1,7 +1,5 @@
 """The requests of `dynamo backup` beyond those of `dynamo.features.record_transfer`."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

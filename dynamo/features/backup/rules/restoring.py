@@ -1,7 +1,5 @@
 """Decides which bucket settings a restore writes."""
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

@@ -3,8 +3,6 @@
 The safety check considers how much would be deleted, regardless of the cause.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from itertools import pairwise
 from statistics import median_low

@@ -7,8 +7,6 @@ what they have in common. The structs are part of the on-disk format, which call
 `state` and a blob a `piece`.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence

@@ -4,8 +4,6 @@ Without `--overwrite`, a saved version may hide the bucket's current one only if
 that it had replaced it. That is how an interrupted restore continues, and a lost version returns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from math import inf
 from typing import Literal, Protocol

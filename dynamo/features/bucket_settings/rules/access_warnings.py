@@ -1,7 +1,5 @@
 """Warns of settings that open a bucket to more clients, or that fail to open or close it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

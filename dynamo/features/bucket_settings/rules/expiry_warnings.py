@@ -1,7 +1,5 @@
 """Warns of lifecycle rules that delete sooner than before, or than another rule suggests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from math import inf

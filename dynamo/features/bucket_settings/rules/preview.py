@@ -1,7 +1,5 @@
 """Computes the outcome of a change from what `/v1` reports, with the rules of the nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Turns the body of `PUT /v1/buckets/{bucket}/settings` into configuration entries."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 import msgspec

@@ -1,7 +1,5 @@
 """Refuses invalid settings, whichever API they come from."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from dynamo.errors import AccessDenied

@@ -1,7 +1,5 @@
 """The values of bucket settings, as `/v1` and the audit log show them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Literal
 

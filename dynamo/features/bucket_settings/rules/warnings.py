@@ -1,7 +1,5 @@
 """Tells what a change of bucket settings will do. A warning never prevents the change."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Literal, NamedTuple

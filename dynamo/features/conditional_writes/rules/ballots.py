@@ -4,8 +4,6 @@ An owner promises each ballot only once per key. Two proposers with the same bal
 both get a majority, so ballots need no node id.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 
 import attrs

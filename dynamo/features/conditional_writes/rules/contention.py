@@ -1,7 +1,5 @@
 """Decides when a proposer yields to others, and for how long. Safety does not depend on it."""
 
-from __future__ import annotations
-
 from random import Random
 
 import attrs

@@ -9,8 +9,6 @@ concurrent plain write comes later (Burke, Cheng and Lloyd, "Gryff", 2020). See
 docs/internals/features/conditional-writes.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -4,8 +4,6 @@ It calls only URLs configured by an operator, and never this cluster's ports (`t
 cookies and decompression are disabled, and slow targets time out (`limits`).
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable, Iterable, Mapping
 from functools import cached_property
 from typing import Any

@@ -1,7 +1,5 @@
 """Connects to a target, directly or through a proxy, with or without TLS."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Coroutine
 from functools import partial

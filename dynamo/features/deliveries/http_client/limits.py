@@ -4,8 +4,6 @@ Twisted's client has no response timeout or header limit, and only closes gracef
 `MonitoredTransport` below the HTTP protocol lets `LimitedRequest` monitor and abort the connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterable
 from typing import Any, NamedTuple
 

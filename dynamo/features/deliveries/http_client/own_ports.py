@@ -1,7 +1,5 @@
 """This cluster's own ports, which webhooks and mirrors must not connect to."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ A member could mistake such a request for a trusted client's. Hostnames are reso
 connection uses exactly the address that was checked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import inf
 from typing import Any

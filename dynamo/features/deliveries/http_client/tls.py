@@ -4,8 +4,6 @@ Twisted's hostname check accepts a certificate if it cannot parse one of its nam
 `*.localhost` in node-generated certificates.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from cryptography import x509

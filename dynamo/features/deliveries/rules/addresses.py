@@ -1,7 +1,5 @@
 """IP address checks that keep outbound requests away from the cluster's own listeners."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
 IpAddress = IPv4Address | IPv6Address

@@ -8,8 +8,6 @@ each backs off individually instead, longer for larger files.
 after the position or in that list, so the position can advance past failed changes.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from heapq import heappop, heappush

@@ -15,8 +15,6 @@ Later writes are on later pages, so they do not delay it. Permits are not checkp
 restart, each delete begins again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from itertools import chain
 from math import inf

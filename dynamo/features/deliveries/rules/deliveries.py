@@ -3,8 +3,6 @@
 A *delivery* sends one bucket's changes to one *target*: a webhook or a mirror's remote.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Literal

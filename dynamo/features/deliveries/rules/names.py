@@ -1,7 +1,5 @@
 """Generates names for webhooks and remotes that were added by URL."""
 
-from __future__ import annotations
-
 import re
 from hashlib import blake2b
 

@@ -4,8 +4,6 @@ Each problem is reported once per target, across all buckets. Its summary must b
 nodes, so changing numbers appear only in the details.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import attrs

@@ -1,7 +1,5 @@
 """Finds the proxy for a target, by the variables `http_proxy`, `https_proxy` and `no_proxy`."""
 
-from __future__ import annotations
-
 import base64
 import re
 from ipaddress import ip_network

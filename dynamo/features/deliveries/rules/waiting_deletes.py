@@ -1,7 +1,5 @@
 """Describes the deletes that a mirror holds back, for both nodes and commands."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from dynamo.text.phrases import format_count

@@ -1,7 +1,5 @@
 """Validates and applies changes to a disk list."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ Disks are identified by the random id in their label, so they can swap mount poi
 mount point is never mistaken for a disk.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """Estimates capacity and data movement for a disk change, assuming evenly spread data."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import attrs

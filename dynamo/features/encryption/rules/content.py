@@ -5,8 +5,6 @@ record checksums do. The content key is stored with the file, wrapped (RFC 3394)
 key or a customer key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import lru_cache
 

@@ -4,8 +4,6 @@ A shared random sealing key encrypts them with ChaCha20-Poly1305 (RFC 8439). The
 any, wraps the sealing key, so a secret rotation only needs to rewrap that key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from cryptography.exceptions import InvalidTag

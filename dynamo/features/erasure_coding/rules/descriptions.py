@@ -1,7 +1,5 @@
 """Readable descriptions of schemes and fragments, for the CLI and the console."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from dynamo.features.erasure_coding.rules.placement import CodePlan

@@ -1,7 +1,5 @@
 """Decides from what the members know about a content whether its fragments may be freed."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from functools import reduce

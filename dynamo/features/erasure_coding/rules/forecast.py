@@ -3,8 +3,6 @@
 Sizes assume that files are large, and spread evenly over the partitions.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import lru_cache

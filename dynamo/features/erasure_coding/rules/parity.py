@@ -5,8 +5,6 @@ GF(256) with the polynomial 0x11d (Anvin, "The mathematics of RAID-6", 2004). A 
 as padded with zeros. Stored parity depends on all of this, so none of it may change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache
 

@@ -3,8 +3,6 @@
 Both are pure functions of the layout and the bucket, so members agree without coordination.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import lru_cache
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """The erasure coding problems that are reported to operators."""
 
-from __future__ import annotations
-
 from dynamo.kernel.hosts import format_member, host_of
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.phrases import format_count, format_size

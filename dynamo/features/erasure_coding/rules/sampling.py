@@ -1,7 +1,5 @@
 """A uniform sample of distinct chunks, in bounded memory."""
 
-from __future__ import annotations
-
 import attrs
 
 SAMPLE_MAX = 4096

@@ -1,7 +1,5 @@
 """Parses a bucket's erasure coding setting, and selects the files that it applies to."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

@@ -7,8 +7,6 @@ All holders must split identically, so the rule depends only on k and the conten
 change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from blake3 import blake3

@@ -1,7 +1,5 @@
 """The changes and pages that consumers get from the change feed."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

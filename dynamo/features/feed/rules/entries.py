@@ -4,8 +4,6 @@ An entry holds only the key of a file whose local replica changed. Its number is
 microseconds, raised if necessary so that it is never reused.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import msgspec

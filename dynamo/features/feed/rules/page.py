@@ -8,8 +8,6 @@ If the lookup fails, the log blocks at that entry. A second, *read-ahead* offset
 changes promptly, at the cost of possible duplicates.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Mapping, Set
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A consumer's position in the change feed, and its encoding as an opaque cursor."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import zlib

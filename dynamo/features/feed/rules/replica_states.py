@@ -1,7 +1,5 @@
 """Derives a file's current state from its replicas."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import msgspec

@@ -4,8 +4,6 @@ Members remember the highest number seen in a lookup, and later lookups of the s
 of them. Numbers also track the clock in microseconds, so they survive member restarts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from statistics import median_low
 

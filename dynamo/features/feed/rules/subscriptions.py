@@ -1,7 +1,5 @@
 """Determines whether a bucket has feed consumers. Members keep change logs only if it does."""
 
-from __future__ import annotations
-
 from dynamo.kernel.model.bucket import BucketProperties
 
 LISTENED = "listened"

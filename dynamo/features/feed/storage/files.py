@@ -1,7 +1,5 @@
 """Reads local replicas for the change feed. Hints are neither logged nor returned."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

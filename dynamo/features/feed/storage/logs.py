@@ -4,8 +4,6 @@ Each commit that changes files also writes a row to the `feeds` table, keyed by 
 entry number. A final *head* row points to the latest row. Buckets without a head are not logged.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """`dynamo issuer add`, `ls`, `logout` and `rm`."""
 
-from __future__ import annotations
-
 import shlex
 from typing import Any, BinaryIO
 

@@ -1,7 +1,5 @@
 """`dynamo key trust` and `dynamo key untrust`."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

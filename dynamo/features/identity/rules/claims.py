@@ -1,7 +1,5 @@
 """Combines what an issuer says about a person, and keeps track of what it could not be asked."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from dynamo.features.access.rules.people import CLAIMS, TOKEN_GROUPS, Person

@@ -4,8 +4,6 @@ All of GitHub shares one issuer. Anybody can choose a branch, an environment, a 
 audience and the format of `sub`, call a public reusable workflow, or register a similar name.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """Parses and verifies the JSON Web Tokens (JWT) of an issuer."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from types import ModuleType

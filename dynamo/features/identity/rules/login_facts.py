@@ -1,7 +1,5 @@
 """The part of a session token that describes a login, and how it is made to fit."""
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Iterable, Iterator

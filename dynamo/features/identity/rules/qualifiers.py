@@ -1,7 +1,5 @@
 """Finds the issuers for which the qualifier of a claim key, such as `jwt` in `jwt:sub`, stands."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 

@@ -7,8 +7,6 @@ the sealing key nor the parent's secret is enough to forge a session.
 `LoginFacts` follow the compressed stream, if the token has any.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import zlib

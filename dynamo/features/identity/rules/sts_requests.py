@@ -4,8 +4,6 @@ As in MinIO, `RoleArn` and `RoleSessionName` are optional. Parameters that canno
 such as `ExternalId` and `Tags`, are ignored.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 

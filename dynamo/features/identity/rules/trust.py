@@ -7,8 +7,6 @@ Like access keys, they are entries in the replicated bucket table:
     \\0admin/logout/HASH   the time at which a person was last logged out, in milliseconds
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from fnmatch import fnmatchcase

@@ -1,7 +1,5 @@
 """Reads the tags and locks of a version, and names those that the source does not reveal."""
 
-from __future__ import annotations
-
 from xml.etree.ElementTree import Element
 
 import attrs

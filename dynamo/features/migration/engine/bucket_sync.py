@@ -1,7 +1,5 @@
 """Brings the copy of one bucket up to date: lists both sides, copies, and then removes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import cast

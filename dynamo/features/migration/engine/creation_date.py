@@ -4,8 +4,6 @@ AWS moves that date when a bucket's policy or lifecycle rules are edited, so out
 not prove that the bucket is a new one.
 """
 
-from __future__ import annotations
-
 import sys
 
 import click

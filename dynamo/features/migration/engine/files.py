@@ -1,7 +1,5 @@
 """Lists and reads the files of one bucket of the source. All methods raise `SourceError`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from email.utils import mktime_tz, parsedate_tz
 from xml.etree.ElementTree import Element

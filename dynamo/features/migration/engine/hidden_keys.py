@@ -1,7 +1,5 @@
 """Reads MinIO's drives, to find the keys that it does not list: `img/1` hides `img/1/thumb`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from email.utils import parsedate_to_datetime

@@ -3,8 +3,6 @@
 They are in a temporary SQLite database, which has no name and ends with the process.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """Adds MinIO's users and service accounts. It never changes a key that the cluster has."""
 
-from __future__ import annotations
-
 import secrets
 from collections.abc import Collection, Iterable, Mapping
 from shlex import quote

@@ -1,7 +1,5 @@
 """Fills the inventory with all versions of one of the source's buckets."""
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.cli_support.threads import run_calls

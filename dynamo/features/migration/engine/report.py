@@ -1,7 +1,5 @@
 """The progress of a run, its counts, and what stays behind."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """One run of `dynamo migrate`: selects the buckets, and takes each step for all of them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 import attrs

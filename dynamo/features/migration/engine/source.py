@@ -1,7 +1,5 @@
 """Sends the requests of the S3 client to the source. It can send only GET and HEAD."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import closing
 from threading import Lock

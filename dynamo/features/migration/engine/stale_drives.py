@@ -1,7 +1,5 @@
 """Corrects the tags and locks in MinIO's listing where some of its drives have missed a change."""
 
-from __future__ import annotations
-
 import attrs
 from msgspec.structs import replace
 

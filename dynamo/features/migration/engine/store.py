@@ -1,7 +1,5 @@
 """Reads the source's identity, buckets, settings and users."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator, Mapping, Sequence

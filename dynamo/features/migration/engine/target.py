@@ -1,7 +1,5 @@
 """The client with which `dynamo migrate` calls the cluster. Threads may share it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 import msgspec

@@ -1,7 +1,5 @@
 """Copies versions from the source to the cluster. One is committed only after it is verified."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 

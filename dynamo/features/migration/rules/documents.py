@@ -1,7 +1,5 @@
 """Compares two readings of a bucket's settings."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from xml.etree.ElementTree import Element

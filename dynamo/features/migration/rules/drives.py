@@ -5,8 +5,6 @@ it, and its listings and responses may come from that drive. But it has acknowle
 only after more than half of the version's drives had stored it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Reads the source's listings and headers into the formats of this store."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from urllib.parse import urlencode

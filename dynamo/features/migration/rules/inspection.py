@@ -5,8 +5,6 @@ each drive's `xl.meta` of each file, which describes its versions. That does not
 version exists: the source must list it, or confirm it through S3.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ A copy belongs to the source's version that `ORIGIN_META` names. It is current i
 date, ETag and size, and if it has the right position among the other copies.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b

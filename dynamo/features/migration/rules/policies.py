@@ -1,7 +1,5 @@
 """Keeps access as narrow as in the source: bucket policies, ACLs, and the reach of keys."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable

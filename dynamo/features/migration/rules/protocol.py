@@ -4,8 +4,6 @@ They are framed as in `dynamo.features.record_transfer.rules.protocol`. Any cont
 follows the struct, each piece with its CRC-32C.
 """
 
-from __future__ import annotations
-
 import hmac
 from typing import Annotated, Literal
 

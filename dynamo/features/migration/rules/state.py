@@ -1,7 +1,5 @@
 """What the cluster records about the source of a bucket, and which source may continue."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """Checks content against the source's ETag and checksum while it is copied."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64encode
 from collections.abc import Sequence

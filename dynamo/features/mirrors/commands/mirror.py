@@ -1,7 +1,5 @@
 """`dynamo mirror add`, `ls`, `rm`, `resume`, `verify` and `wait`."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """`dynamo remote add`, `ls` and `rm`."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

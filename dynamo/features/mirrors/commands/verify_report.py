@@ -1,7 +1,5 @@
 """Runs a mirror verification for the CLI, and formats the results."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -11,8 +11,6 @@ a delete may have outlived its tombstone:
     SEEKING_GAPS   a whole round has ended                        TRACKING
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from enum import Enum, auto
 

@@ -4,8 +4,6 @@ The audit repeatedly compares the source and target listings, to find missing co
 unknown to the source (see `last_copies`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 import msgspec

@@ -10,8 +10,6 @@
 A mirror is not up to date during STARTUP and FULL_SPEED, or while a round is requested.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from math import inf
 

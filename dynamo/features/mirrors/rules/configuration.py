@@ -4,8 +4,6 @@ A *remote* is an S3 endpoint with credentials, stored in the bucket table. A *mi
 bucket to a bucket on a remote, and is part of the source bucket's configuration.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Sequence
 from hashlib import blake2b

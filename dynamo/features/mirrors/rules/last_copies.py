@@ -6,8 +6,6 @@ snapshot rollback. A *foreign* one was written to the target by another client. 
 docs/internals/features/mirrors.md.
 """
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 import attrs

@@ -6,8 +6,6 @@ contents as history. So the mirror erases a copy of `null` only if the tombstone
 timestamp.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 from dynamo.features.versioning.rules.file_versions import SALT_MAX

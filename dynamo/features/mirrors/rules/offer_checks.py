@@ -4,8 +4,6 @@ A refusal is final, so nothing that a store can write may be refused. Metadata i
 except for the entries that this store parses.
 """
 
-from __future__ import annotations
-
 import re
 from urllib.parse import parse_qsl, urlencode
 

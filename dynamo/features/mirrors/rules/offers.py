@@ -5,8 +5,6 @@ stores it under that timestamp if it is newer than its own. All clusters therefo
 offers are reordered, duplicated or echoed. See docs/internals/features/mirrors.md.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """Mirror health checks for `dynamo status`."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 

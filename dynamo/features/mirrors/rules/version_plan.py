@@ -4,8 +4,6 @@ Such a target can only append or delete versions. A *label* in each copy's metad
 source version. Delete markers have no metadata, so they are interchangeable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Probes, creates and configures a mirror's target bucket."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from dynamo.features.deliveries.http_client.limits import TargetResponse

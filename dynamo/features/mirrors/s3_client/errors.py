@@ -1,7 +1,5 @@
 """Classifies S3 errors from a mirror's target, and adds advice for the operator."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import NamedTuple

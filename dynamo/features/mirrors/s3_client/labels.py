@@ -1,7 +1,5 @@
 """Builds and compares the headers of target copies. A *label* identifies the source version."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import unquote_plus
 

@@ -5,8 +5,6 @@ encryption headers. A probe detects both by starting and aborting a multipart up
 no object behind.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import AsyncIterator, Mapping

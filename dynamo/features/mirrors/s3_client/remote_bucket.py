@@ -1,7 +1,5 @@
 """Sends signed, bandwidth-limited S3 requests to a mirror's target bucket."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Mapping

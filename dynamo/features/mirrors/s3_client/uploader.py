@@ -1,7 +1,5 @@
 """Uploads object versions to a plain S3 target."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress

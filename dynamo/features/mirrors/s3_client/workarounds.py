@@ -4,8 +4,6 @@ Providers report the same limitation with different errors, so an error only sug
 The smallest combinations are tried first, and the successful one is cached.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from math import inf

@@ -1,7 +1,5 @@
 """A duplicate of a client's socket, passed along with a forwarded request."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable

@@ -5,8 +5,6 @@ iteration, so that writes share a commit. Immediate responses are flushed in sma
 the other process busy.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

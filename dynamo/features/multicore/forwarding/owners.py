@@ -1,7 +1,5 @@
 """Finds the local process that owns a request's file."""
 
-from __future__ import annotations
-
 from urllib.parse import unquote_to_bytes
 
 import attrs

@@ -1,7 +1,5 @@
 """Serves requests forwarded by other processes of this host."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Forwards client requests to other processes of this host, and relays the responses."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Container, Sequence
 from contextlib import suppress

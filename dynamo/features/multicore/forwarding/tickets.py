@@ -4,8 +4,6 @@ The sender adds a ticket to a shared `eventfd` semaphore for each write, and the
 before starting it. If the sender takes back N tickets, its last N writes will never start.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -1,7 +1,5 @@
 """Shows or changes one lock of all versions in a folder, for `--recursive`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from functools import partial

@@ -1,7 +1,5 @@
 """Finds the versions in a folder, with one of their locks."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from itertools import islice

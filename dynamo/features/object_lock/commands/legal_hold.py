@@ -1,7 +1,5 @@
 """The subcommand `dynamo legal-hold`."""
 
-from __future__ import annotations
-
 import click
 
 from dynamo.cli_support.path_arguments import STORED_PATH, parse_path

@@ -3,8 +3,6 @@
 Locks are in their JSON form. A retention that has ended counts as None.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any, NamedTuple
 

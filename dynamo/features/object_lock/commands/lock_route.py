@@ -1,7 +1,5 @@
 """Requests for one lock of a version."""
 
-from __future__ import annotations
-
 from typing import Any, Literal, NamedTuple
 
 import click

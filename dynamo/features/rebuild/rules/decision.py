@@ -4,8 +4,6 @@ A *unit* is what is evicted as one: a host, or one disk of a host that has other
 of its member.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Set
 from fractions import Fraction

@@ -1,7 +1,5 @@
 """Counts down to the eviction of each unit that is down."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import attrs

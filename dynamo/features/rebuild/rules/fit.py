@@ -1,7 +1,5 @@
 """Decides which of a host's evicted members have the space to rejoin."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The problems and events of automatic rebuilds."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from shlex import join, quote
 

@@ -1,7 +1,5 @@
 """Undoes a readmission that cannot finish, and spaces the further attempts."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import msgspec

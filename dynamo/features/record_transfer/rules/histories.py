@@ -1,7 +1,5 @@
 """Orders and compares the versions of exported records."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 A request consists of a 4-byte length, a struct, and optionally file content.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Literal
 
 import msgspec

@@ -4,8 +4,6 @@ It contains no vector clocks or ring placement, so it can be stored in any clust
 docs/internals/features/backup.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import cache
 from typing import Annotated, Any

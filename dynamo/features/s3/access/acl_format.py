@@ -1,7 +1,5 @@
 """Parses and serializes S3 ACLs, as XML and as headers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from xml.etree import ElementTree
 

@@ -1,7 +1,5 @@
 """The names of the headers that set an ACL."""
 
-from __future__ import annotations
-
 from dynamo.features.access.rules.s3_actions import PERMISSIONS, Permission
 
 CANNED_ACL_HEADER = "x-amz-acl"

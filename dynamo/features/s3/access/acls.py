@@ -3,8 +3,6 @@
 An object's ACL is stored with each version, unless only the bucket owner has access.
 """
 
-from __future__ import annotations
-
 from dynamo.features.access.permissions import object_permissions
 from dynamo.features.access.rules.acl import Acl, encode_acl, private_acl
 from dynamo.features.access.rules.bucket_rules import (

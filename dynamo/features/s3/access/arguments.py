@@ -4,8 +4,6 @@ A header counts only in the operations that obey it. Handlers add the arguments 
 body, from the source of a copy, or from the creation of a multipart upload.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING

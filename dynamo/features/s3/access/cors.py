@@ -1,7 +1,5 @@
 """S3 CORS: the `?cors` operations, preflight requests and response headers."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from xml.etree import ElementTree
 

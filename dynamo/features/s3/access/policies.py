@@ -1,7 +1,5 @@
 """S3 operations for the bucket policy, public access block and ownership controls."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 import msgspec

@@ -1,7 +1,5 @@
 """Maps access keys to S3 users. A key's ID is its canonical user ID."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from dynamo.features.access.rules.acl import decode_acl

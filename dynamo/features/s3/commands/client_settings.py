@@ -1,7 +1,5 @@
 """Configuration templates for S3 clients. `tests/clients` exercises all but mc's."""
 
-from __future__ import annotations
-
 import re
 from string import Template
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """The subcommand `dynamo connect`, which configures S3 clients and load balancers."""
 
-from __future__ import annotations
-
 import re
 import shutil
 

@@ -4,8 +4,6 @@ A node knows only the address that it advertises. Behind a published port, a tun
 lead nowhere from here, so the likely addresses are tried.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException, HTTPSConnection

@@ -1,7 +1,5 @@
 """The results of MinIO's cluster health checks, derived from the redundancy survey."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from math import inf
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Tags and metadata in listings (`?metadata=true`), by which `mc find` selects objects."""
 
-from __future__ import annotations
-
 import re
 
 from dynamo.features.access.permissions import object_permissions

@@ -4,8 +4,6 @@ A bucket may be named `minio`, so these paths cannot be routes of their own. Onl
 checks and requests of MinIO's admin client take precedence over the objects of such a bucket.
 """
 
-from __future__ import annotations
-
 import re
 
 import attrs

@@ -1,7 +1,5 @@
 """Ends a multipart upload: assembles the object from its parts, or aborts."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Callable, Sequence

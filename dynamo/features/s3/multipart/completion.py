@@ -1,7 +1,5 @@
 """CompleteMultipartUpload and AbortMultipartUpload."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """CreateMultipartUpload."""
 
-from __future__ import annotations
-
 from typing import get_args
 
 from dynamo.features.encryption.service import default_key

@@ -1,7 +1,5 @@
 """The errors of multipart uploads. `dynamo.features.s3.errors` has their S3 codes."""
 
-from __future__ import annotations
-
 from dynamo.errors import CallersFault
 
 

@@ -3,8 +3,6 @@
 The upload id ends with an identifier of the content, so an interrupted sender can find it again.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.features.s3.multipart.stored_parts import (

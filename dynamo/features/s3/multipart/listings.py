@@ -1,7 +1,5 @@
 """ListMultipartUploads and ListParts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from dynamo.features.s3.access.users import make_owner_renderer

@@ -6,8 +6,6 @@ sees the other, provided that R + W > N. Unlike Paxos, this works in buckets wit
 See docs/internals/features/multipart.md.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import AsyncIterator, Container, Mapping
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Stores the parts of a multipart upload."""
 
-from __future__ import annotations
-
 import base64
 from functools import partial
 

@@ -1,7 +1,5 @@
 """UploadPart and UploadPartCopy."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
 from functools import partial

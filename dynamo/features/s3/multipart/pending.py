@@ -1,7 +1,5 @@
 """Starts, finds and lists incomplete multipart uploads."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 

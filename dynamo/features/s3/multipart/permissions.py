@@ -4,8 +4,6 @@ A bucket policy may require headers, such as an ACL or encryption, that clients 
 CreateMultipartUpload. They are stored with the upload and evaluated again for later requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from urllib.parse import parse_qsl, urlencode

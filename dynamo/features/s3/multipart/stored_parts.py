@@ -1,7 +1,5 @@
 """Lists, joins and deletes the parts of multipart uploads, also for lifecycle rules and imports."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Container, Mapping
 

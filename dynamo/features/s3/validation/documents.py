@@ -13,8 +13,6 @@ filter, a rule would expire every object. There, a lone `.` rejects them as malf
 `!` as not implemented.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from functools import cache
 from xml.etree.ElementTree import Element

@@ -1,7 +1,5 @@
 """Rejects the request headers that an operation can neither honour nor ignore."""
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 

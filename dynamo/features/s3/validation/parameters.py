@@ -1,7 +1,5 @@
 """Rejects the query parameters that an operation can neither honour nor ignore."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The form of a rule that rejects a header or a query parameter."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

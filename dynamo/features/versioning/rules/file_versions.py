@@ -5,8 +5,6 @@ the current version: it is always the newest. A write therefore stores exactly o
 concurrent writes create two versions and a crash leaves no partial state.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Literal
 

@@ -4,8 +4,6 @@ Removed versions leave no trace. This summary lets a restore distinguish a file 
 from one whose version has expired.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from msgspec.structs import replace

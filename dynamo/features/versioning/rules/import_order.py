@@ -9,8 +9,6 @@ For example, B is backed up and erased, and C then replaces A with `If-Match`:
 If B returns, it hides C, and a lifecycle rule may then erase C as a noncurrent version.
 """
 
-from __future__ import annotations
-
 from dynamo.features.versioning.rules.file_versions import null_order_stamp
 from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE
 from dynamo.kernel.model.formats.metadata import AUTHOR_META

@@ -3,8 +3,6 @@
 As in lifecycle expiry, only a newer readable version or delete marker proves that.
 """
 
-from __future__ import annotations
-
 from dynamo.features.versioning.rules.file_versions import FileVersion, null_order_stamp
 from dynamo.kernel.model.formats.versions import NULL, stamp_of
 from dynamo.kernel.model.record import Version

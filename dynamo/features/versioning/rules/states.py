@@ -1,7 +1,5 @@
 """The names that `/v1` has for the states of versioning."""
 
-from __future__ import annotations
-
 from typing import Literal
 
 from dynamo.features.versioning.rules.file_versions import versioning_of

@@ -4,8 +4,6 @@ Many receivers are single-threaded. Too many requests would time out in their qu
 twice. The limit therefore starts low, and grows only while latency shows no long queue.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 import attrs

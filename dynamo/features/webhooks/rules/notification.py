@@ -1,7 +1,5 @@
 """Bucket notification rules and S3 event names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import Literal

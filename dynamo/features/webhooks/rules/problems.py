@@ -1,7 +1,5 @@
 """Webhook health checks for `dynamo status`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dynamo.features.deliveries.rules.problems import Statuses, TargetMessages, target_problems

@@ -4,8 +4,6 @@
 not record requests, so request ids are empty and the source address is 0.0.0.0.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from datetime import UTC, datetime

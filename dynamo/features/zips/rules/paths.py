@@ -4,8 +4,6 @@ An unsafe path component is renamed with a hash suffix: `..` becomes `__~5ec1f7e
 collisions without tracking earlier names.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 

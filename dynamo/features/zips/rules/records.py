@@ -8,8 +8,6 @@ data, so streaming readers need that framing to find its end. Zip64 is used only
 because old tools lack it.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterator

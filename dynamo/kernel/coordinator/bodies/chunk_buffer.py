@@ -4,8 +4,6 @@ An upload that waits for its client, or for memory, may hold only one read. The 
 chunk therefore move to the spool if memory is short, or if many clients stall.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import attrs

@@ -8,8 +8,6 @@ A dropped target can rejoin (`readmission`). It then gets new chunks like the ot
 backfilled from them. It counts towards the final quorum only once it has every chunk.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from functools import partial

@@ -5,8 +5,6 @@ A read for a download is *brief*: replicas leave out long lists of chunks
 that reads a file in small ranges needs the same names many times, so `ChunkListCache` keeps them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from operator import itemgetter

@@ -1,7 +1,5 @@
 """Encrypts and hashes the chunks of an upload, and computes its ETag."""
 
-from __future__ import annotations
-
 from blake3 import blake3
 
 from dynamo.kernel.coordinator.requests import Upload

@@ -12,8 +12,6 @@ clients stall (`ClientStallTimer`), the buffer is evicted and fetched again. A s
 holds only one piece. Buffers and pieces shrink as more downloads share the memory budget.
 """
 
-from __future__ import annotations
-
 from collections.abc import (
     AsyncGenerator,
     Callable,

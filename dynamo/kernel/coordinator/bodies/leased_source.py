@@ -1,7 +1,5 @@
 """Supplies the chunks of a stored file to those replicas of its copy that lack them."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import attrs

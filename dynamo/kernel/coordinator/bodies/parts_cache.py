@@ -5,8 +5,6 @@ Each part of an encrypted file has a nonce of its own, so each range needs the l
 changes.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from itertools import accumulate
 

@@ -1,7 +1,5 @@
 """Decides when a replica that has missed chunks rejoins an upload."""
 
-from __future__ import annotations
-
 from collections import Counter
 from math import inf
 

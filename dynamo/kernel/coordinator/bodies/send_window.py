@@ -4,8 +4,6 @@ The window is the measured delivery rate times a delay that grows with the round
 fills a fast, long link, but does not queue so much on a slow one that requests would time out.
 """
 
-from __future__ import annotations
-
 from math import ceil
 
 import attrs

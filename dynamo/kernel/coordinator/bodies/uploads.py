@@ -5,8 +5,6 @@ by BLAKE3 digest, and replicated while it arrives (`chunk_fan_out`). All buffere
 against one `MemoryBudget`.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import ExitStack
 from functools import partial

@@ -3,8 +3,6 @@
 `dynamo.kernel.storage.records.version_pins` is the side of the replicas.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

@@ -7,8 +7,6 @@
 Members only grant leases and merge states.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from random import Random
 

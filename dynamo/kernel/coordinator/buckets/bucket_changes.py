@@ -6,8 +6,6 @@ members (`dynamo.kernel.coordinator.buckets.bucket_register`). States merge in a
 serialised by `dynamo.kernel.coordinator.buckets.bucket_ballots`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial

@@ -8,8 +8,6 @@ If the coordinator fails, each member reopens the bucket a minute after it first
 by its monotonic clock. The coordinator times out after half that.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 

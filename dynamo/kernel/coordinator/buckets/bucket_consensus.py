@@ -6,8 +6,6 @@ data. So the next state is first only a proposal in `Bucket.vote`, and has no ef
 chosen. docs/internals/kernel/undelete.md has the proof.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 

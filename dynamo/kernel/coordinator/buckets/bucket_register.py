@@ -8,8 +8,6 @@ Members serve clients from their local table, so one that misses a write is noti
 catches up before it serves again.
 """
 
-from __future__ import annotations
-
 from functools import reduce
 from typing import Any
 

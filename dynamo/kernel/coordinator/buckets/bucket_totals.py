@@ -5,8 +5,6 @@ replication factor. While a member is silent, the last complete count is adjuste
 that the others report.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

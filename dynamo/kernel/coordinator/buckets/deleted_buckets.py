@@ -1,7 +1,5 @@
 """Listing, undeleting and purging the deleted buckets whose data is retained."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

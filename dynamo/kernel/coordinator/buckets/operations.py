@@ -1,7 +1,5 @@
 """Client operations on buckets. The subclass `Coordinator` adds the file operations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from dynamo.errors import NoSuchBucket

@@ -3,8 +3,6 @@
 A purge destroys a bucket on all members, so the shortage must last, and the purge must relieve it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from itertools import islice

@@ -4,8 +4,6 @@ It holds only the latest update per member. Updates are ordered by fewest transm
 largest size that fits, then newest, and are dropped after `limit` transmissions.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 

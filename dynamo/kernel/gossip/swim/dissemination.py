@@ -4,8 +4,6 @@ While updates are queued, gossip rounds also push them to random members. A mess
 dead member starts with that status, so that it can refute promptly (Lifeguard §IV-C, buddy system).
 """
 
-from __future__ import annotations
-
 import attrs
 import msgspec
 

@@ -4,8 +4,6 @@
 effects need not be awaited.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import attrs

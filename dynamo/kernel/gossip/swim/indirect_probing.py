@@ -4,8 +4,6 @@ The relay uses its own sequence number, and forwards the ack with the requester'
 timeout it sends a nack, but still forwards a later ack.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import attrs

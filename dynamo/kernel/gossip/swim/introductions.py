@@ -9,8 +9,6 @@ Verification is skipped with a secret, and before the node has a layout, since a
 its seeds.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.kernel.gossip.swim.dissemination import Disseminator

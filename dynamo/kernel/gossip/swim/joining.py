@@ -12,8 +12,6 @@ A host's secondary processes use its primary as their only seed, and wait for it
 (`MemberRecord.invited_process_count`). So they never form a cluster of their own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import attrs

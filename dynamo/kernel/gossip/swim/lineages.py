@@ -15,8 +15,6 @@ that knows its name. A cluster is not its own if a node there has the name of a 
 its seeds have led to.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from zlib import crc32
 

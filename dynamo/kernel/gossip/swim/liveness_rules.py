@@ -8,8 +8,6 @@ A member is declared dead when its suspicion times out, or as soon as a differen
 its address.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

@@ -9,8 +9,6 @@ The identity is the data directory's random id. It distinguishes a restarted nod
 node with the same name.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from enum import IntEnum

@@ -4,8 +4,6 @@ New members are inserted at a random position, and the order is reshuffled after
 member is probed at least once in 2n - 1 periods. Departed members remain as tombstones for a time.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 

@@ -11,8 +11,6 @@ Members on one host often fail together. Relays are therefore chosen from other 
 probe triggers probes of the target's whole host, and only primary processes probe at the full rate.
 """
 
-from __future__ import annotations
-
 from typing import Literal
 
 import attrs

@@ -9,8 +9,6 @@ good, even if it returns while its successor is down. It gets the name back only
 own address, as a volume does that was not mounted for one start.
 """
 
-from __future__ import annotations
-
 from dynamo.kernel.gossip.swim.dissemination import Disseminator
 from dynamo.kernel.gossip.swim.effects import GossipStopped, OperatorNotice, StartPushPull
 from dynamo.kernel.gossip.swim.member import INCARNATION_MAX, MemberRecord

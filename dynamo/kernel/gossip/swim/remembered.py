@@ -4,8 +4,6 @@ A stored failure may be long over, so every member is presumed up unless it anno
 Gossip and the peer table both start from this classification.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, validation_error

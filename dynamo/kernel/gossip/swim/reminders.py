@@ -5,8 +5,6 @@ does not acknowledge a reminder, it is suspected. The suspicion reaches it throu
 refuting it also triggers catch-up.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from dynamo.kernel.gossip.swim.dissemination import Disseminator

@@ -8,8 +8,6 @@ The time from a crash until all members consider the node dead is the sum of:
 - a few `gossip_interval`s for dissemination.
 """
 
-from __future__ import annotations
-
 import attrs
 
 

@@ -1,7 +1,5 @@
 """State shared by the components of a `SwimMachine`, including timers and the health score."""
 
-from __future__ import annotations
-
 import heapq
 import random
 from typing import Any

@@ -5,8 +5,6 @@ partitioned accuser receives none, so it waits longest. Members on one host shar
 count as one for both confirmations and cluster size.
 """
 
-from __future__ import annotations
-
 import math
 
 import attrs

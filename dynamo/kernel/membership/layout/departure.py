@@ -4,8 +4,6 @@ The last stage of a ring change can wait long for an owner, and copies nothing. 
 its data meanwhile, the leaving member may have the last copy of a write, and keeps its directory.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 import attrs

@@ -6,8 +6,6 @@ joins in one ring change. Changes of process count, zone, weight or disks
 (`dynamo.kernel.ring.layout.host_disks`) work the same way.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from itertools import takewhile

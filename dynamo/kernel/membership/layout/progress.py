@@ -4,8 +4,6 @@ A member that is up but blocked, by a closed port or a full disk, counts as down
 and recovers its data later.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from shlex import quote

@@ -1,7 +1,5 @@
 """The Paxos proposer for the next layout (`dynamo.kernel.ring.layout.paxos`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Set
 from math import inf
 

@@ -4,8 +4,6 @@ Placing the partitions takes from 50 ms to some seconds. In the reactor's thread
 every request.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from dynamo.bounds import BoundedMap

@@ -4,8 +4,6 @@ A request fails if a host's role in the ring changes first, so late and duplicat
 harmless.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Literal

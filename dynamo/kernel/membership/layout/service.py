@@ -10,8 +10,6 @@ A host's primary member proposes a layout on its own initiative:
 `dynamo.kernel.ring.layout.layout` describes the stages of a change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from random import Random

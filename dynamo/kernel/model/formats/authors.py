@@ -4,8 +4,6 @@ The coordinator sets it, overriding any client value. The stored form has at mos
 letters, digits, spaces and hyphens. Other characters are percent-encoded with `-` for `%`.
 """
 
-from __future__ import annotations
-
 import re
 from functools import lru_cache
 from urllib.parse import unquote

@@ -1,7 +1,5 @@
 """A bucket's default encryption setting (`dynamo.features.encryption`)."""
 
-from __future__ import annotations
-
 from dynamo.kernel.model.bucket import BucketProperties
 
 ENCRYPTION = "encryption"

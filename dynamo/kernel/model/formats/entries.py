@@ -3,8 +3,6 @@
 They hold access keys, permissions, remotes and webhooks (`dynamo.features.access.rules.entries`).
 """
 
-from __future__ import annotations
-
 from dynamo.kernel.model.bucket import ENTRY_PREFIX
 
 ADMIN = ENTRY_PREFIX + "admin"

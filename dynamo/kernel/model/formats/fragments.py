@@ -10,8 +10,6 @@ A short last stripe would need as much parity as a full one, so in small files i
 equal tail chunks (`Cut`). With k = 1, the only fragment is a full replica.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

@@ -1,7 +1,5 @@
 """The entry in which a cluster records its last complete backup."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

@@ -1,7 +1,5 @@
 """Version attributes that affect how records merge (`dynamo.kernel.model.record`)."""
 
-from __future__ import annotations
-
 SETTLED = "settled"
 """Flags a tombstone once no node stores anything older. It then loses every merge, so replicas can
 purge it independently."""

@@ -5,8 +5,6 @@ NAME      user metadata
 ::NAME    system metadata, such as a checksum
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

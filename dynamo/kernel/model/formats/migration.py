@@ -1,7 +1,5 @@
 """What a migration from another store records (`dynamo.features.migration`)."""
 
-from __future__ import annotations
-
 from dynamo.kernel.model.bucket import ENTRY_PREFIX
 
 MIGRATION_RUN = "migration-run"

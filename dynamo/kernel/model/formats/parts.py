@@ -3,8 +3,6 @@
 It is stored in an extra chunk after the content, so that clients can fetch parts by number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import msgspec

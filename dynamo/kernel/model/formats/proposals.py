@@ -3,8 +3,6 @@
 The protocol is in `dynamo.features.conditional_writes.rules.proposals`.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from dynamo.kernel.model.formats.versions import NULL, record_key

@@ -5,8 +5,6 @@ missing here. One that a later release has written is withheld in a merge, and r
 the bucket's own name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """The internal keys of incomplete multipart uploads (`dynamo.features.s3.multipart`)."""
 
-from __future__ import annotations
-
 from dynamo.kernel.model.formats.metadata import SYSTEM_META_PREFIX
 from dynamo.kernel.model.record import IDEMPOTENT_ID_BYTES, Record
 

@@ -6,8 +6,6 @@
 All hash to the partition of KEY (`dynamo.kernel.ring.ring.position`). IDs sort newest first.
 """
 
-from __future__ import annotations
-
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.record import Version
 

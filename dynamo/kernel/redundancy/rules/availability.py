@@ -4,8 +4,6 @@ Partitions whose owners and fallbacks are in the same states behave alike, so ea
 judged once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import islice

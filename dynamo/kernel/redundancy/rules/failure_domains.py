@@ -1,7 +1,5 @@
 """Groups the hosts that fail together, because they store data on the same device."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from functools import cached_property

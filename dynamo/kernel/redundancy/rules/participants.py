@@ -5,8 +5,6 @@ failing disk, or does not answer. It keeps its place among the N targets of an u
 so it costs a sloppy quorum more than a member that is down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import IntEnum
 from typing import NamedTuple

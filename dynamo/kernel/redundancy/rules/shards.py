@@ -1,7 +1,5 @@
 """The number of host failures that a file survives, given the shards that members store."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import accumulate, product

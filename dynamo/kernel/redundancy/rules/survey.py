@@ -5,8 +5,6 @@ upper counts all that are not known to be missing. "Healthy" and the data-loss c
 bound, "degraded" and "unavailable" the upper.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import cached_property

@@ -4,8 +4,6 @@ The old ring stays complete until the new one is, so a change never temporarily 
 Sizes assume evenly spread data, so they are inaccurate for a few large files.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet

@@ -12,8 +12,6 @@ The change also waits in two cases:
   ring.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Collection, Iterable
 

@@ -5,8 +5,6 @@ that is one of the disks. It votes for the host, which can thus change the ring 
 data disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Literal
 from zlib import crc32

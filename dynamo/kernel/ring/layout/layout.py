@@ -17,8 +17,6 @@ only if they are joining, are being decommissioned, or form a majority of a part
 (`dynamo.kernel.ring.layout.data_requirements`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from functools import cached_property
 from hashlib import blake2b

@@ -10,8 +10,6 @@ which then counts only if all acceptors vote, so that one of them remembers any 
 that are down and removed by the change are exempt: the operator states that they never act again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Set
 
 import attrs

@@ -1,7 +1,5 @@
 """Hashes of bucket states, by which members compare their tables."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 import msgspec

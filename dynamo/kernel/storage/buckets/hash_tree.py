@@ -5,8 +5,6 @@ with some hexadecimal digits, its *prefix*. Each range down to `depth` digits ha
 item count and the sum of their digests, so a change rewrites one row on each level.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ The header row declares the index valid for one SWIM incarnation. If the incarna
 without a renewal of the header, the index may have missed changes, and is rebuilt.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from hashlib import blake2b
 from itertools import islice

@@ -1,7 +1,5 @@
 """Loads the bucket table at startup, and rescans its rows after corruption."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """The job that merges bucket states into the store."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Tells which bucket ids belong to purged generations, whose records are freed and refused."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container
 

@@ -1,7 +1,5 @@
 """Derives from a full scan what the index would tell, for a store that has none."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 Files work on a node that serves no requests. Each is removed once it has taken effect.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 

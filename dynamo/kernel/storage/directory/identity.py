@@ -4,8 +4,6 @@ The directory holds the node's vector clock actor and its Paxos promises. Two pr
 same actor would issue the same dots and lose data, so a copy must not act as the original.
 """
 
-from __future__ import annotations
-
 import os
 from random import Random
 

@@ -4,8 +4,6 @@ All checks precede any change. A missing or foreign part prevents startup, becau
 be unmounted and the operator must decide. A corrupt part is repaired automatically.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress

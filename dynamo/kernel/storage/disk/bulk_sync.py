@@ -1,7 +1,5 @@
 """Syncs many files of one file system with a single `syncfs`, where that is safe and cheap."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re

@@ -1,7 +1,5 @@
 """The rows that commits have changed since a snapshot, for `moving_scan` and for compaction."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from dynamo.errors import Overloaded

@@ -5,8 +5,6 @@ the files. They only feed a metric. A crash loses the last seconds of changes, u
 `dynamo.kernel.repair.chunk_sweep` counts the affected directories again.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import sys

@@ -12,8 +12,6 @@ The digest can only verify a whole chunk, so each 64 KiB block also has a CRC-32
 If checksums are missing or do not match, the whole chunk is verified against its digest.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -12,8 +12,6 @@ format, and `staging` makes it durable. Deletes are not synced: if a crash bring
 `dynamo.kernel.repair.chunk_sweep` removes it.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Gives a new database file the owner, group and mode of the file that it replaces."""
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Preallocates space beyond the end of a new database file, so that a full disk can delete."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

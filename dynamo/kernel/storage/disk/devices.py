@@ -4,8 +4,6 @@ An id contains the kernel's boot id. Containers share that, and cloned machines 
 their device numbers and the UUIDs of their file systems are equal.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from functools import cache

@@ -3,8 +3,6 @@
 Real nodes use `LocalDisk`; the simulator injects its own `Disk`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress

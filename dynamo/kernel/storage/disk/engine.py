@@ -5,8 +5,6 @@ Reads are synchronous, see the last commit, and may run on the reactor thread. A
 (`dynamo.kernel.storage.disk.group_commit`). Commits must not overlap.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple, Protocol
 

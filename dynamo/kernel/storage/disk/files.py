@@ -4,8 +4,6 @@ Syncing a file makes its data durable; syncing its directory makes its name dura
 the other (Pillai et al., "All file systems are not created equal", 2014).
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

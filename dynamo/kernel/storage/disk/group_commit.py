@@ -9,8 +9,6 @@
 See DeWitt et al., "Implementation techniques for main memory database systems" (1984), §5.2.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from enum import Enum, auto

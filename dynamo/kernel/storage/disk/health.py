@@ -3,8 +3,6 @@
 Operators see them in `GET /v1/problems`, `/readyz`, the log and `dynamo_disk_faults`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, Literal, NamedTuple

@@ -8,8 +8,6 @@ The label is the name of an empty directory in `chunks/label`, so every regular 
 a chunk, and the label can change on a full disk. Losing it only triggers an audit.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -16,8 +16,6 @@ The caller must:
 See Chu, "MDB: a memory-mapped database and backend for OpenLDAP" (2011).
 """
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os

@@ -5,8 +5,6 @@ snapshot therefore finds a complete store, and perhaps an unfinished copy, which
 deletes.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Reads LMDB's rows from the device, whose content may differ from the page cache."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache, partial
 from typing import Any

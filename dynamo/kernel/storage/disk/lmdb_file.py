@@ -7,8 +7,6 @@ the file and to salvage its rows.
 The layout follows `MDB_meta`, `MDB_db`, `MDB_page` and `MDB_node` of 64-bit LMDB 0.9.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import struct

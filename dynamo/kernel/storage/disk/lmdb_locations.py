@@ -4,8 +4,6 @@ If the disk has no space for a copy, the operator can provide the directory `sto
 one. `data.mdb` then becomes a symbolic link to the copy, until a second copy brings the store back.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import suppress

@@ -5,8 +5,6 @@ on a full one the process could get SIGBUS, so the lock file goes to tmpfs if po
 process needs it, because `DirectoryLock` excludes them.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import tempfile

@@ -8,8 +8,6 @@ A page fault in LMDB's map blocks the calling thread. LMDB also sets `MADV_RANDO
 the methods do nothing. The layout follows `MDB_page`, `MDB_node` and `MDB_db` in LMDB's `mdb.c`.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

@@ -4,8 +4,6 @@ Values are copied out of the memory map, except by `ZeroCopyView`. LMDB's except
 `StorageFault`, and a failed write invalidates the whole transaction.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Measures how much of LMDB's data file its rows need."""
 
-from __future__ import annotations
-
 import math
 from typing import Any, NamedTuple
 

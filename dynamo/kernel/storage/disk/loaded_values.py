@@ -5,8 +5,6 @@
 The entry of a deleted value is stale, but is never queried.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 from array import array

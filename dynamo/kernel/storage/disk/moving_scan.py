@@ -5,8 +5,6 @@ file for good. This scan takes a new snapshot for each step instead. It then cor
 it has passed and that have changed since, so its result is that of its last snapshot.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from dynamo.kernel.storage.disk.changed_rows import RowBeforeImages

@@ -4,8 +4,6 @@ Such a compaction locks the directory of its copy, and abandons the copy once up
 `UPLOAD_ROOM_BYTES` left. The lock shows that to all processes on the disk, and ends with a crash.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Detects files and directories that are moved, deleted or unmounted while the node runs."""
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

@@ -9,8 +9,6 @@ Measurements include waits for the CPU and the GIL. To subtract those, `load` oc
 read, which then hits the page cache.
 """
 
-from __future__ import annotations
-
 import resource
 import threading
 import time

@@ -1,7 +1,5 @@
 """Locates quarantined data, which a node no longer uses but cannot safely delete."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Descriptions of quarantined data that awaits an operator's decision."""
 
-from __future__ import annotations
-
 import attrs
 
 

@@ -7,8 +7,6 @@ Leaving space free is not enough, because other programs may use it.
   one whenever a commit finds the disk full.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -9,8 +9,6 @@ copy is therefore deleted only if both of these hold:
 Only one process can remove the marker, and that process then decides what becomes of the copy.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import shutil

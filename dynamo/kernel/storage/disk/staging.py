@@ -14,8 +14,6 @@ rejected with `MissingChunks`, and its sender transfers them again.
 The simulator runs this module on its own file system model.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import Protocol

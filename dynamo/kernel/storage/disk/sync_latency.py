@@ -1,7 +1,5 @@
 """Measures sync latency in the syncing thread, which excludes reactor and queueing delays."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

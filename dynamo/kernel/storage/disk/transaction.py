@@ -5,8 +5,6 @@
 - An engine error fails the whole commit, even if the job caught the exception.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any

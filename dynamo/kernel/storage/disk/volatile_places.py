@@ -1,7 +1,5 @@
 """Recognizes the places whose files do not survive a restart, so that no store moves there."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Sequence

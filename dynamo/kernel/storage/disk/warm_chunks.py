@@ -5,8 +5,6 @@ therefore tried, because their inodes are cached. After a cache miss near an ear
 surrounding megabyte is prefetched, since clients usually request its other ranges next.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys

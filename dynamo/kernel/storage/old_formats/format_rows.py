@@ -4,8 +4,6 @@ A *barrier* is a format number with leading zeros. Releases that predate it take
 that they cannot read, and refuse the store. Later ones skip it.
 """
 
-from __future__ import annotations
-
 UNNUMBERED_ROW = b"format"
 """The row of format 1, which the first release wrote."""
 

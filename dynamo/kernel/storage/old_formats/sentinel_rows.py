@@ -5,8 +5,6 @@ both. Releases before 0.5.0 do not maintain the stored trees, and apply the dele
 transaction that changes `places`. So does every salvage. The trees are then rebuilt.
 """
 
-from __future__ import annotations
-
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.key_index import (

@@ -1,7 +1,5 @@
 """Infers from missing or outdated rows of `meta` which releases have used a store."""
 
-from __future__ import annotations
-
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.facts import RELEASE, STORE_EPOCH, read_optional_fact
 from dynamo.kernel.wire.protocol import UNKNOWN, UNVERSIONED

@@ -14,8 +14,6 @@ Purging a tombstone needs no new epoch, because all nodes forget it. It raises a
 all later counters and timestamps instead.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

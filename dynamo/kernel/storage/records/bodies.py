@@ -8,8 +8,6 @@ body is written and deleted in the same commit as its version. The scrub deletes
 corrupt records leave behind.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Iterator

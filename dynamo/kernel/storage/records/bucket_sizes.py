@@ -4,8 +4,6 @@ They are committed with the records. If the sizes do not add up to the total, th
 recounts them.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable
 from operator import add, sub

@@ -9,8 +9,6 @@ An upload's name is its write id plus a suffix per attempt. Storing the version 
 attempts, while aborting releases only one. Pins are limited, so slow clients cannot fill the disk.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterable
 from itertools import islice

@@ -10,8 +10,6 @@ A count thus always equals the records plus pending lists that hold the chunk. A
 next start releases leftover lists. References of corrupt records remain until a `recount`.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Collection, Iterable, Sequence
 from itertools import chain

@@ -1,7 +1,5 @@
 """The side effects of a commit job on indexes, counters and in-memory state."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -5,8 +5,6 @@ It also stores the commit numbers in peers' messages, no later than those messag
 restored from a snapshot learns from them that it has lost commits, even after all nodes restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

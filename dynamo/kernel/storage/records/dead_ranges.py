@@ -4,8 +4,6 @@ Listings fill it (`dynamo.kernel.replica.dead_range_search`), and commits cut ch
 before they are acknowledged. A range (`after`, `last_key`] excludes its first bound, as scans do.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Other writes overtake them, except those of the same key. A delayed write counts
 cancels any purge of its key when it proceeds. Otherwise it could resurrect a deleted file.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection
 

@@ -5,8 +5,6 @@ no part in Merkle trees, quorums, listings or change feeds. A row key consists o
 hash of the file's key, the content id, k and the fragment index.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from itertools import takewhile

@@ -5,8 +5,6 @@ keeps that record in table `held` until the key's last hint is deleted. An ackno
 deleted unless the key has changed since it was sent.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import islice

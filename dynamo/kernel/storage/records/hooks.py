@@ -3,8 +3,6 @@
 These rows must not reference chunks, because a node without the feature would free them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

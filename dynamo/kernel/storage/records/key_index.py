@@ -9,8 +9,6 @@ to the log table `changes`. The entries stay in `KeyIndex.pending` until they ar
 and a restart replays the log.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import merge

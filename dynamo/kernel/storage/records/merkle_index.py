@@ -7,8 +7,6 @@ the stored trees are unusable, `rebuild_step` rebuilds them from table `places`,
 saves them. The key index must not be flushed meanwhile, so that no key is counted twice or missed.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Callable, Iterable, Mapping, Set
 from itertools import islice

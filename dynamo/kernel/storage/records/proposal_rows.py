@@ -4,8 +4,6 @@ A file has at most one, until it is decided. Proposals reference chunks, so the 
 their format even without the feature.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from hashlib import blake2b
 from itertools import islice

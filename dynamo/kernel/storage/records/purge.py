@@ -3,8 +3,6 @@
 As jobs of the group commit, they see every change submitted before them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -50,8 +50,6 @@ other owners, and could at most set `b.jpg` aside (`dynamo.kernel.rebalance.reco
 tests/kernel/test_worked_examples.py checks the table and both replays.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

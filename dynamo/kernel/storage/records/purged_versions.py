@@ -1,7 +1,5 @@
 """Frees the versions that a round of another member's purge journal proves deleted."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.model.purge_evidence import JournalRound, apply_evidence, unpack_entries

@@ -3,8 +3,6 @@
 A record is stored only if all chunks that it references are on this disk.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from dynamo.kernel.model.dates import DateBasis, latest_dating, with_date

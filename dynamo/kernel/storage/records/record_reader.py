@@ -7,8 +7,6 @@
 - A `brief` read may omit long chunk lists. `chunks_of` returns a range of such a list.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress

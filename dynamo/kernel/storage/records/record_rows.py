@@ -12,8 +12,6 @@ row is flagged as unrecoverable, and the next write replaces it. Replacing a row
 node starts a new actor epoch. The lost record's chunks stay referenced until the next recount.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 import msgspec

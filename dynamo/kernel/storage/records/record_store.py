@@ -4,8 +4,6 @@ Writes are jobs of the group commit. Their Deferreds fire once the data is durab
 state is updated.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial

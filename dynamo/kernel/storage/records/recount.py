@@ -8,8 +8,6 @@ Millions of counts do not fit in memory. The first pass therefore compares only 
 65,536 ranges. Further passes count the chunks of differing ranges, a bounded number at a time.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Collection

@@ -7,8 +7,6 @@ See `chunk_references` for crash safety. Such a record is stored some time after
 - A duplicate of the record waits for the first one.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

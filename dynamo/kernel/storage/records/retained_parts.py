@@ -9,8 +9,6 @@ The lists are local, and count towards no quota. They only save a transfer, so r
 loses nothing. The arrival of the object releases them, and otherwise the lifecycle task does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 

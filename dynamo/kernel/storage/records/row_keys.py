@@ -8,8 +8,6 @@ Object keys contain no NUL, so a marker sorts directly after the key that equals
 that descends at each marker therefore visits all keys in byte order.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator, Sequence
 from heapq import merge

@@ -1,7 +1,5 @@
 """Recognizes the record that a corrupt row held, by what is left of the row."""
 
-from __future__ import annotations
-
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.records import bodies, record_rows, row_keys

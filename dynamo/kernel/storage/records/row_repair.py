@@ -1,7 +1,5 @@
 """Commit jobs that repair corrupt rows, and store the records of damaged files."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence, Set
 from functools import partial
 

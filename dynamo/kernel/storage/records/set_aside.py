@@ -13,8 +13,6 @@ repaired, and their loss is no damage to the cluster. `unused_chunks` spares the
 chunks, so their rows stay until the last file is gone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from hashlib import blake2b

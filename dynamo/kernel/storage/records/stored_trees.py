@@ -6,8 +6,6 @@ crashes and snapshots. Deleting the header invalidates the copy. The guard rows 
 detect writers that do not know this table.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Mapping, Sequence
 

@@ -9,8 +9,6 @@ An entry outlasts the purge, because a holder may return with its fragment. It s
 later upload of the same content, whose dot it does not cover. A lost entry only leaves orphans.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import islice, takewhile
 

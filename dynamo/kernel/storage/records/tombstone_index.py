@@ -4,8 +4,6 @@ Table `graves` is committed with the records and uses the row keys of `key_index
 format byte, the bucket id and the key. The row count is stored in `meta`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dynamo.kernel.model.record import Record

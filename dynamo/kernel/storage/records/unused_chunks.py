@@ -1,7 +1,5 @@
 """The rule by which every chunk file is removed."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from dynamo.kernel.storage.disk.chunks import Chunks

@@ -3,8 +3,6 @@
 The drive may only have misread such a row. Writing to its page would make the wrong bits permanent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from hashlib import blake2b
 

@@ -5,8 +5,6 @@ or a fragment of it. The leased chunks are then pinned, and the chunk list stays
 a download fetches it page by page. All leases of a version share one list.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import attrs

@@ -4,8 +4,6 @@ Every startup reads the meta pages, the small tables and the first rows of the o
 read if the file is small or truncated, or if the previous process detected corruption.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from itertools import islice

@@ -15,8 +15,6 @@ If a record's only replica is lost but its key is known, a `CorruptedRow` replac
 fail instead of reporting that the file does not exist.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator

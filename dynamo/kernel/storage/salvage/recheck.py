@@ -1,7 +1,5 @@
 """Rereads the records that a rebuild has lost, because the drive may only have misread them."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from pathlib import Path
 

@@ -4,8 +4,6 @@ The new store is built in a separate directory and renamed into place, so an int
 starts over at the next startup.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import ExitStack, closing, suppress

@@ -5,8 +5,6 @@ need no disk write. A process persists a marker before its first reservation. Af
 marker makes the next process start a new actor epoch, so that no lost dot is reused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

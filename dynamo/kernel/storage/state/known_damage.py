@@ -3,8 +3,6 @@
 Missing chunks are not listed, because the inventory finds them again after a restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from heapq import nsmallest
 from typing import Literal

@@ -5,8 +5,6 @@ reads, decides and writes in one group commit job. These writes work on a full d
 node could join to add capacity.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ The state is loaded once at startup. Changes go through the group commit, and ta
 only once they are durable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from hashlib import blake2b
 

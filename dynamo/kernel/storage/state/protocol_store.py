@@ -1,7 +1,5 @@
 """Persists the minimum protocol version and peers' versions (`dynamo.kernel.wire.protocol`)."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import attrs

@@ -1,7 +1,5 @@
 """Persists a data directory's purge generations, and whether it is outdated or replaced."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

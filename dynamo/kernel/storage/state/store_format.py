@@ -6,8 +6,6 @@ knows. Code that writes data which the previous release would misread must call
 never reused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from dynamo.errors import StorageFault

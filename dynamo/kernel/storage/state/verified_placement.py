@@ -1,7 +1,5 @@
 """Persists the last inventory scan that found all erasure-coded files stored as planned."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

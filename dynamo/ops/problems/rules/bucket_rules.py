@@ -1,7 +1,5 @@
 """Describes which requests of which buckets fail, and the quickest relief."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from shlex import quote
 

@@ -1,7 +1,5 @@
 """Problem rules for certificates that expire, or whose files cannot be loaded."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Problem, Remedy

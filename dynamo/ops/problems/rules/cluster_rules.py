@@ -3,8 +3,6 @@
 The results feed `GET /v1/problems`, `GET /readyz`, the log and the metric `dynamo_problems`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from shlex import join, quote
 

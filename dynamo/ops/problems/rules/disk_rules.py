@@ -1,7 +1,5 @@
 """Problem rules for a node's own disk: failures, low space and corruption."""
 
-from __future__ import annotations
-
 import errno
 import re
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 This is no problem of its own, because the name of a container disappears whenever it restarts.
 """
 
-from __future__ import annotations
-
 from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot, Remedy
 from dynamo.text.phrases import format_names
 

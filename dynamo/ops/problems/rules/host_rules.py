@@ -3,8 +3,6 @@
 The other rules see each host as one node, so a host failure is a single problem.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from shlex import quote
 

@@ -1,7 +1,5 @@
 """Problem rules for blocked ports, stuck hints, zone failures, mixed releases and siblings."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from dynamo.kernel.model.size_limits import VERSIONS_MANY, VERSIONS_MAX

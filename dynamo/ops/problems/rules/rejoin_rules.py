@@ -1,7 +1,5 @@
 """Problem rules for a node that runs, but counts as down: a credential or its address is wrong."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from dynamo.ops.problems.rules.certificate_rules import list_expired, renewal_remedy

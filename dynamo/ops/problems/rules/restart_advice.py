@@ -4,8 +4,6 @@ If that directory was deleted, only the running process still has the database. 
 texts, so that it covers the problems of every feature.
 """
 
-from __future__ import annotations
-
 import re
 from itertools import takewhile
 

@@ -1,7 +1,5 @@
 """The input (`HealthSnapshot`) and output (`Problem`) of the problem rules."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from enum import IntEnum
 from typing import Literal

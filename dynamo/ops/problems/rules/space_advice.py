@@ -1,7 +1,5 @@
 """The advice on a disk that is full or nearly full: what holds the space, and what frees it."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 

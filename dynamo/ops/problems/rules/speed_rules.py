@@ -5,8 +5,6 @@ run first, and remove the symptoms that they explain from the snapshot. All node
 for a slow node, so that `dynamo doctor` can deduplicate it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from statistics import median
 

@@ -1,7 +1,5 @@
 """Problem rules for background tasks that are paused or stalled."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 
 from dynamo.ops.problems.rules import speed_rules

@@ -1,7 +1,5 @@
 """Finds the addresses of a cluster's nodes, and whether a balancer must use TLS with them."""
 
-from __future__ import annotations
-
 import re
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The values of `dynamo.timeouts` in the notation of nginx and HAProxy, for their templates."""
 
-from __future__ import annotations
-
 from dynamo import timeouts
 
 _SECONDS = {

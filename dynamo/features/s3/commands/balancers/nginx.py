@@ -1,7 +1,5 @@
 """Renders the configuration for nginx."""
 
-from __future__ import annotations
-
 from dynamo.features.s3.commands.balancers.durations import DURATIONS
 from dynamo.features.s3.commands.balancers.routes import (
     KEEPALIVE_ROUTES,

@@ -4,8 +4,6 @@ A request that matches none is sent at most once. A command cannot import the ro
 `tests/http/test_route_balancing.py` compares the printed files with what each route declares.
 """
 
-from __future__ import annotations
-
 REPEATABLE_ROUTES = (
     "^(GET|HEAD|OPTIONS) ",
     "^POST /(create|read|update|delete|status)(/|$)",

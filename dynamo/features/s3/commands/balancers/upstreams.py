@@ -1,7 +1,5 @@
 """The nodes behind a load balancer."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from ipaddress import ip_address
 from typing import NamedTuple
