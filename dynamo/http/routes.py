@@ -34,7 +34,7 @@ class ApiRoutes(Klein):
         bound_app.error_handlers = self.error_handlers
         return bound_app
 
-    def handle_errors(self, handler_or_type: Any, *more_types: type[Exception]) -> Any:
+    def handle_errors(self, handler_or_type: Any, *more_types: type[Exception]) -> Any:  # type: ignore[override]
         """Register an error handler for all exceptions or for some kinds, as Klein does."""
         register = super().handle_errors(handler_or_type, *more_types)
         if not isinstance(handler_or_type, type):

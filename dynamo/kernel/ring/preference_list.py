@@ -52,8 +52,9 @@ class PreferenceList:
         """True if all owners are healthy, and the ring is not changing."""
         return self.all_healthy and self.second_ring is None
 
+    # attrs evaluates the annotation of a cached property before the class exists.
     @cached_property
-    def by_ring(self) -> tuple[PreferenceList, ...]:
+    def by_ring(self) -> "tuple[PreferenceList, ...]":  # noqa: UP037
         """Return one preference list for each ring that a write has to reach."""
         return (self,) if self.second_ring is None else (self, self.second_ring)
 
