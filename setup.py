@@ -51,7 +51,7 @@ setup(
         "cryptography>=45.0.7",
         "pyOpenSSL>=25.2",
         "service-identity>=24.1",
-        "PyJWT>=2.15.1,<3",
+        "PyJWT>=2.16,<3",
         # Parity by ISA-L. Where it has no wheel, plain Python computes the same.
         "pyeclib>=1.8,<2; sys_platform == 'linux' and platform_machine in 'x86_64 aarch64'",
         "urllib3>=2.2,<3",

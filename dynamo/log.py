@@ -142,7 +142,12 @@ class LogFile(LogOutput):
 
     def __init__(self, path: str) -> None:
         self.path = os.path.abspath(path)
-        super().__init__(self._open())
+        try:
+            fd = self._open()
+        except OSError:
+            super().close()  # Otherwise the finalizer would try to close the missing descriptor.
+            raise
+        super().__init__(fd)
 
     def reopen(self) -> None:
         """Open the path again, for a log rotator that has moved the file."""

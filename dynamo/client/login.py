@@ -13,7 +13,7 @@ import os
 import sys
 from contextlib import suppress
 from functools import cache
-from ssl import PROTOCOL_TLS_CLIENT, SSLContext, SSLError, create_default_context
+from ssl import PROTOCOL_TLS_CLIENT, SSLContext, SSLError
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
@@ -113,11 +113,12 @@ def _is_admin_path(path: str) -> bool:
 
 @cache
 def _tls_context(ca: str, cluster_ca: str) -> SSLContext:
-    if not ca and not cluster_ca:
-        return create_default_context()
+    # `create_default_context` refuses a CA without a key usage, as `openssl req -x509` makes it.
     context = SSLContext(PROTOCOL_TLS_CLIENT)
     if not ca:
         context.load_default_certs()
+    if not ca and not cluster_ca:
+        return context
     try:
         context.load_verify_locations(cadata=ca + cluster_ca)
     except SSLError, ValueError:

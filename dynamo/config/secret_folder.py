@@ -43,7 +43,7 @@ MARKER_TEXT = "This node has had the secret of its cluster, and does not start w
 
 def new_secret(random_bytes: Callable[[int], bytes]) -> str:
     """Generate a random secret that needs no shell quoting."""
-    text = base64.urlsafe_b64encode(random_bytes(SECRET_BYTES)).decode().rstrip("=")
+    text = base64.urlsafe_b64encode(random_bytes(SECRET_BYTES), padded=False).decode()
     # A leading hyphen could be mistaken for a command-line option.
     return text.replace("-", "x", 1) if text.startswith("-") else text
 

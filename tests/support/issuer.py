@@ -14,12 +14,16 @@ URL = f"http://{IP}:8080/realm"
 DISCOVERY = "/.well-known/openid-configuration"
 
 
-def private_key(number):
+def derive_key(number):
     return ec.derive_private_key(number, ec.SECP256R1())
 
 
+def private_key(number):
+    return jwt.Key.load(derive_key(number), "ES256")
+
+
 def key_set(*numbers):
-    keys = {n: ECAlgorithm.to_jwk(private_key(n).public_key(), as_dict=True) for n in numbers}
+    keys = {n: ECAlgorithm.to_jwk(derive_key(n).public_key(), as_dict=True) for n in numbers}
     return {"keys": [{**key, "kid": f"key-{number}"} for number, key in keys.items()]}
 
 

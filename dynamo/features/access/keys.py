@@ -308,7 +308,7 @@ class AccessKeyManager:
         """Validate and return a user-supplied secret, or generate one if none was supplied."""
         if secret is not None and not is_key_secret(secret):
             raise BadRequest("bad_parameter", f"The secret of a key is {SECRET_RULE}.")
-        return secret or base64.urlsafe_b64encode(self.random_bytes(32)).decode().rstrip("=")
+        return secret or base64.urlsafe_b64encode(self.random_bytes(32), padded=False).decode()
 
     async def create(self, new_key: NewKey, key: StoredKey) -> None:
         """Encrypt a new key's secret and store the key. Raise `BucketExists` if its ID is taken."""

@@ -263,4 +263,4 @@ def _derive_nonce(verifier: str) -> str:
 
 
 def _sha256_base64(text: str) -> str:
-    return base64.urlsafe_b64encode(hashlib.sha256(text.encode()).digest()).decode().rstrip("=")
+    return base64.urlsafe_b64encode(hashlib.sha256(text.encode()).digest(), padded=False).decode()

@@ -146,7 +146,7 @@ def encode_token(key: str) -> str:
 def decode_token(token: str) -> str:
     """Decode a continuation token into a key. Raise `S3Error` if it is invalid."""
     try:
-        key = base64.urlsafe_b64decode(token).decode()
+        key = base64.urlsafe_b64decode(token, padded=True).decode()
     except binascii.Error, ValueError:
         key = ""
     if not key:

@@ -96,7 +96,7 @@ class ContextTokenCodec:
         """Return a token for `context` that is valid only for this bucket and key."""
         payload = _encoder.encode(dict(context))
         token_bytes = self.signing_scheme().make_header(payload, bucket_id, key) + payload
-        return base64.urlsafe_b64encode(token_bytes).rstrip(b"=").decode()
+        return base64.urlsafe_b64encode(token_bytes, padded=False).decode()
 
     def decode(self, token: str, bucket_id: bytes, key: str) -> dict[str, int]:
         """Return a token's context. Raises `BadRequest` if the token is invalid for this file."""

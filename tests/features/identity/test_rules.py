@@ -99,7 +99,7 @@ def test_malformed_tokens_and_events_are_refused(monkeypatch):
     for text, reason in [
         ("opaque", "not a signed"),
         (jwt.PyJWS().encode(b"[]", private_key(1), "ES256"), "not a signed"),
-        (jwt.encode(TOKEN, "s" * 32, "HS256"), "'HS256'"),
+        (jwt.encode(TOKEN, jwt.Key.load("s" * 32, "HS256"), "HS256"), "'HS256'"),
         (sign(exp="soon"), "claims are invalid"),
         (sign({"typ": "application/Logout+JWT"}), "logout"),
         (sign(events={"http://schemas.openid.net/event/backchannel-logout": {}}), "logout"),
@@ -152,7 +152,9 @@ def test_only_strong_public_keys_for_signatures_are_used():
     private = rsa.generate_private_key(65537, 1024)
     weak = jwt.get_algorithm_by_name("RS256").to_jwk(private.public_key(), as_dict=True)
     assert parse_keys(weak, {"kty": "oct", "k": "AA"}) == []
-    assert not parse_token(jwt.encode(TOKEN, private, "RS256")).is_signed_by([weak, key])
+    assert not parse_token(jwt.encode(TOKEN, jwt.Key.load(private, "RS256"))).is_signed_by(
+        [weak, key]
+    )
     with pytest.raises(ValueError, match="not a JSON Web Key Set"):
         parse_key_set(b"[]")
 

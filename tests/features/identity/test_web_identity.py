@@ -52,7 +52,7 @@ def test_bad_tokens_are_refused_with_the_failed_check(store):
         (store.token(key=2, kid="key-1"), "signature does not match"),
         (store.token(key=2), "signing key 'key-2' is unknown"),
         (jwt.encode(CLAIMS, None, "none"), "algorithm 'none'"),
-        (jwt.encode(CLAIMS, "s" * 32, "HS256"), "algorithm 'HS256'"),
+        (jwt.encode(CLAIMS, jwt.Key.load("s" * 32, "HS256"), "HS256"), "algorithm 'HS256'"),
         (encode('{"alg":["\\ud800\\u0000"]}') + f".{payload}.", "algorithm"),
         (store.token(aud="other"), "audience 'other'"),
         (store.token(aud="console"), "audience 'console'"),
@@ -98,7 +98,7 @@ def test_all_asymmetric_algorithms_work_and_unusable_keys_are_skipped():
     assert len(public) == 5
     assert not any("d" in key for key in public)
     for name in sorted({*ALGORITHMS} - {"Ed25519"}):  # PyJWT cannot sign with this name.
-        token = jwt.encode(CLAIMS, keys.get(name, keys["RS256"]), name)
+        token = jwt.encode(CLAIMS, jwt.Key.load(keys.get(name, keys["RS256"]), name))
         assert parse_token(token).is_signed_by(public)
 
 

@@ -56,7 +56,7 @@ def test_only_a_person_gives_up_the_copies_of_a_recreated_bucket(other, monkeypa
     other.operator.before = lambda route, body: None
     other.run(status=1)
     assert other.list_versions() == copies
-    monkeypatch.setattr(creation_date, "_ask", lambda question: "4 of the 4" in question)
+    monkeypatch.setattr(creation_date, "_confirm", lambda question: "4 of the 4" in question)
     other.invoke("migrate", URL)
     other.assert_equal()
 
@@ -89,7 +89,7 @@ def test_a_run_that_was_overtaken_during_the_question_changes_nothing(other, mon
         other.minio.put("box/a", b"2")
         return Migration(other.site, other.minio).run()
 
-    monkeypatch.setattr(creation_date, "_ask", overtake)
+    monkeypatch.setattr(creation_date, "_confirm", overtake)
     assert "A later run" in other.invoke("migrate", URL, status=1).output
     other.assert_equal()
 

@@ -93,13 +93,13 @@ def encode_position(position: Position, scope: Scope) -> str:
         position.is_first_pass,
     )
     data = msgspec.msgpack.encode(packed)
-    return base64.urlsafe_b64encode(data + _checksum(data, scope)).rstrip(b"=").decode()
+    return base64.urlsafe_b64encode(data + _checksum(data, scope), padded=False).decode()
 
 
 def decode_position(cursor: str, scope: Scope) -> Position:
     """Decode a cursor. Raise `BadRequest` if it is malformed or belongs to another scope."""
     try:
-        cursor_bytes = base64.b64decode(cursor + "==", altchars=b"-_")
+        cursor_bytes = base64.urlsafe_b64decode(cursor)
         data = cursor_bytes[:-_CHECKSUM_BYTES]
         if cursor_bytes[-_CHECKSUM_BYTES:] != _checksum(data, scope):
             raise ValueError("The checksum is wrong.")

@@ -95,7 +95,9 @@ class IdentityToken:
             with suppress(jwt.PyJWTError):
                 if key.get("alg", algorithm) != algorithm:
                     continue
-                verifier.decode(self.text, jwt.PyJWK(key, algorithm).key, ALGORITHMS)
+                public_key = jwt.PyJWK(key, algorithm).key
+                bound_key = jwt.Key.load(public_key, self.algorithm, jws=verifier)
+                verifier.decode(self.text, bound_key, ALGORITHMS)
                 return True
         return False
 

@@ -86,7 +86,7 @@ def open_token(
 ) -> tuple[TokenContent, LoginFacts] | None:
     """Return None unless the token was sealed with this key, for this session."""
     try:
-        ciphertext = base64.urlsafe_b64decode(token + "==")
+        ciphertext = base64.urlsafe_b64decode(token)
         if encode_token(ciphertext) != token:  # The decoder skips invalid characters.
             return None
         stream = zlib.decompressobj()
@@ -113,4 +113,4 @@ def make_cipher(sealing_key: bytes, session_id: str) -> ChaCha20Poly1305:
 
 
 def encode_token(ciphertext: bytes) -> str:
-    return base64.urlsafe_b64encode(ciphertext).decode().rstrip("=")
+    return base64.urlsafe_b64encode(ciphertext, padded=False).decode()
