@@ -184,3 +184,10 @@ def test_a_header_line_is_bounded() -> None:
     response = b"HTTP/1.1 200 OK\r\nX-Long: " + b"a" * 70_000 + b"\r\n\r\n"
     with client_that_gets(response) as client, pytest.raises(Failure):
         client.request("GET", FILE)
+
+
+def test_an_authority_of_the_system_needs_no_key_usage() -> None:
+    """`openssl req -x509` omits that extension, which only the strict mode requires."""
+    context = Login().tls_context()
+    assert (context.verify_mode, context.check_hostname) == (ssl.CERT_REQUIRED, True)
+    assert not context.verify_flags & ssl.VERIFY_X509_STRICT

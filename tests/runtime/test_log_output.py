@@ -79,3 +79,9 @@ def test_output_to_a_closed_pipe_does_no_harm() -> None:
     LogOutput(writing).write("lost\n")
     assert os.write(writing, b"more") == 4
     os.close(writing)
+
+
+@pytest.mark.filterwarnings("error::pytest.PytestUnraisableExceptionWarning")
+def test_a_file_that_cannot_be_opened_leaves_no_second_error(tmp_path):
+    with pytest.raises(IsADirectoryError):
+        LogFile(str(tmp_path))

@@ -129,7 +129,8 @@ def test_ed25519_has_two_names(name):
     algorithm = jwt.get_algorithm_by_name("EdDSA")
     signer = jwt.PyJWS()
     signer.register_algorithm("Ed25519", algorithm)
-    token = parse_token(signer.encode(json.dumps(TOKEN).encode(), private, name))
+    key = jwt.Key.load(private, name, jws=signer)
+    token = parse_token(signer.encode(json.dumps(TOKEN).encode(), key))
     public = algorithm.to_jwk(private.public_key(), as_dict=True)
     for more in ({}, {"alg": "EdDSA"}, {"alg": "Ed25519"}):
         assert token.is_signed_by(parse_keys({**public, **more}))
