@@ -45,8 +45,8 @@ def identity_token(server, bucket, home, monkeypatch):
         assert response.ok, response.text
         return response.json()
 
-    # Sessions end with their key, and botocore refreshes them in their last 15 minutes.
-    key_id = call("POST", "/v1/keys", expires="840s")["id"]
+    # Sessions end with their key, and botocore refreshes them in their last 5 minutes.
+    key_id = call("POST", "/v1/keys", expires="290s")["id"]
     call("PUT", f"/v1/buckets/{bucket}/keys/{key_id}", right="owner")
     call("PUT", "/v1/issuers/pods", url=ISSUER, audiences=["store"], keys=json.dumps(key_set(1)))
     rule = call("POST", "/v1/trust-rules", issuer="pods", claims={"sub": bucket}, key_id=key_id)
