@@ -161,7 +161,12 @@ def test_a_run_can_end_after_a_failed_first_stage(
 ) -> None:
     tools = tmp_path / ".ci"
     tools.mkdir()
-    scripts = {"install": "", "actionlint": "", "make": f'[[ " $* " != *" {failing_stage} "* ]]'}
+    scripts = {
+        "install": "",
+        "environment": "",
+        "actionlint": "",
+        "make": f'[[ " $* " != *" {failing_stage} "* ]]',
+    }
     for name, script in scripts.items():
         (tools / name).write_text(f"#!/bin/bash\n{script}\n")
         (tools / name).chmod(0o755)
@@ -181,7 +186,11 @@ def test_a_run_can_end_after_a_failed_first_stage(
 def test_the_weekly_run_goes_on_after_a_failure_and_prints_its_command(tmp_path: Path) -> None:
     tools = tmp_path / ".ci"
     tools.mkdir()
-    for name, script in {"install": "", "make": '[ "$2" != ARGS=quorums ]'}.items():
+    for name, script in {
+        "install": "",
+        "environment": "",
+        "make": '[ "$2" != ARGS=quorums ]',
+    }.items():
         (tools / name).write_text(f"#!/bin/bash\n{script}\n")
         (tools / name).chmod(0o755)
     (tmp_path / "tests").symlink_to(ROOT / "tests")

@@ -202,7 +202,7 @@ def index(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @pytest.mark.long
 def test_each_pinned_version_needs_a_wheel_for_arm64(root, tmp_path, index) -> None:
     for version, machine in (("1", "aarch64"), ("2", "x86_64")):
-        write_wheel(index, "native", version, f"cp311-cp311-manylinux_2_28_{machine}")
+        write_wheel(index, "native", version, f"cp315-cp315-manylinux_2_28_{machine}")
     (root / "constraints.txt").write_text("native==1\n")
     build.check_arm64_wheels(root, tmp_path / "target")
     (root / "constraints.txt").write_text("native==2\n")
