@@ -16,6 +16,7 @@ from dynamo.http.errors import HttpResponse
 from dynamo.http.overload import OverloadDetector
 from dynamo.http.request import Request
 from dynamo.http.retries import add_outcome_header
+from dynamo.http.turns import KeyTurns
 from dynamo.timeouts import REQUEST_S, SHORT_QUEUE_S
 
 DIRECT_MAX = 64
@@ -36,10 +37,10 @@ StartRequest = Callable[[Request], None]
 
 
 class AdmissionQueue:
-    """The FIFO queue of all client ports. `running` holds the requests in progress.
+    """The queue of all client ports, in which access keys take turns.
 
-    It holds at most one request for each open connection. Those of closed connections stay until
-    their turn, or until the longest wait that `OverloadDetector` allows.
+    `running` holds the requests in progress. The queue holds at most one request for each open
+    connection. Those of closed connections stay until their turn, or until they are refused.
     """
 
     def __init__(
@@ -55,7 +56,9 @@ class AdmissionQueue:
         self._detector = OverloadDetector(max(timeout_s, REQUEST_S))
         self._is_scheduled = False
         self.limit = AdmissionLimit(running, congestion_s, since_pause_s)
-        self.waiting: OrderedDict[Request, StartRequest] = OrderedDict()
+        self._direct_count = 0
+        self.waiting: OrderedDict[Request, tuple[str, StartRequest]] = OrderedDict()
+        self._turns = KeyTurns[Request]()
         self._returnable: OrderedDict[Request, None] = OrderedDict()
         """The waiting requests whose balancer allows only for `SHORT_QUEUE_S`."""
         self.refused_count = 0
@@ -79,20 +82,38 @@ class AdmissionQueue:
             running >= STARVED_LIMIT_MIN and self.limit.detect_process_pause()
         )
 
-    def add(self, request: Request, start: StartRequest) -> None:
-        """Call `start(request)` in a later reactor iteration, or refuse the request."""
-        wait_s = self.wait_s
+    def count_direct_start(self) -> None:
+        """Count a request that has not queued.
+
+        Requests that finish at once never make the node busy. So after every `DIRECT_MAX` of them,
+        the rest of the reactor iteration has to queue.
+        """
+        self._direct_count += 1
+        if self._direct_count % DIRECT_MAX == 0:
+            self._ensure_turn()
+
+    def add(self, request: Request, key: str, start: StartRequest) -> None:
+        """Call `start(request)` in a turn of the access key `key`, or refuse the request."""
         backlog_mode = request.header(b"x-backlog")
         if backlog_mode != "resent":  # Otherwise its first attempt has counted.
             self._detector.count_arrival(
-                request.queued_at, len(self.waiting) + 1, wait_s, is_paced=backlog_mode == "return"
+                request.queued_at,
+                len(self.waiting) + 1,
+                self.wait_s,
+                is_paced=backlog_mode == "return",
+                is_full=backlog_mode == "full",
             )
         if backlog_mode == "return":
-            if wait_s > SHORT_QUEUE_S:
-                request.respond_with_result(_TOO_EARLY)
+            oldest = next(iter(self._turns.items_of(key)), request)
+            if request.queued_at - oldest.queued_at > SHORT_QUEUE_S:
+                _return_to_balancer(request)
                 return
             self._returnable[request] = None
-        self.waiting[request] = start
+        self.waiting[request] = key, start
+        self._turns.add(key, request)
+        self._ensure_turn()
+
+    def _ensure_turn(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
             self._schedule_turn(0)
@@ -119,21 +140,22 @@ class AdmissionQueue:
 
     def _drop_expired(self, now: float) -> None:
         cutoff = now - self._detector.wait_max_s(now)
-        while self.waiting and next(iter(self.waiting)).queued_at < cutoff:
-            request, _ = self._pop_oldest()
+        while self.waiting and (request := next(iter(self.waiting))).queued_at < cutoff:
+            self._remove(request)
             self._detector.count_refusal(now)
             self._refuse(request)
 
     def _return_delayed(self, now: float) -> None:
-        while self._returnable and next(iter(self._returnable)).queued_at < now - SHORT_QUEUE_S:
-            request, _ = self._returnable.popitem(last=False)
-            del self.waiting[request]
-            request.respond_with_result(_TOO_EARLY)
+        cutoff = now - SHORT_QUEUE_S
+        while self._returnable and (request := next(iter(self._returnable))).queued_at < cutoff:
+            self._remove(request)
+            _return_to_balancer(request)
 
     def _start_next(self, now: float) -> None:
-        """Start the oldest request that still has a connection, if there is one."""
+        """Start a request of the next key, if there is one that still has a connection."""
         while self.waiting:
-            request, start = self._pop_oldest()
+            request = next(iter(self._turns.items_of(self._turns.next_key())))
+            start = self._remove(request)
             if request.is_disconnected or request.finished:
                 self._detector.count_departure(is_abandoned=True)
                 continue
@@ -143,10 +165,11 @@ class AdmissionQueue:
             start(request)
             return
 
-    def _pop_oldest(self) -> tuple[Request, StartRequest]:
-        request, start = self.waiting.popitem(last=False)
+    def _remove(self, request: Request) -> StartRequest:
+        key, start = self.waiting.pop(request)
+        self._turns.remove(key, request)
         self._returnable.pop(request, None)
-        return request, start
+        return start
 
     def _refuse(self, request: Request) -> None:
         self.refused_count += 1
@@ -155,8 +178,14 @@ class AdmissionQueue:
         reject_overloaded(request, "request queue", 429 if wants_429 else 503)
 
 
+def _return_to_balancer(request: Request) -> None:
+    request.is_shed = True
+    request.respond_with_result(_TOO_EARLY)
+
+
 def reject_overloaded(request: Request, resource: str, status: int = 503) -> None:
     """Refuse a request that has not started, because `resource` is exhausted."""
+    request.is_shed = True
     error = Overloaded(resource)
     error.is_rejection = True
     add_outcome_header(request, error)

@@ -103,7 +103,7 @@ class Channel(ResponseChannel):
         """True if the connection is to be closed after the next response."""
         self._drained_bytes = 0
         self.key_id = ""
-        """The authenticated access key, for per-key connection limits."""
+        """The access key that the connection is charged to. It is "" on an open node."""
         self.is_reported = False
         """True if the request was forwarded to another process, which counts and audits it."""
 

@@ -34,12 +34,16 @@ STALLED_S = 0.25
 SCAN_INTERVAL_S = 0.1
 """Minimum interval between scans of all connections, unless the last scan closed idle ones."""
 
+ANONYMOUS_KEY = "/anonymous"
+ADMIN_KEY = "/admin"
+"""These stand in for the clients without an access key. No real id has a slash."""
+
 
 class Connection(Protocol):
     """The interface that `ConnectionTracker` requires of a client connection."""
 
     key_id: str
-    """The authenticated access key, or ""."""
+    """The access key that the connection is charged to, or ""."""
 
     @property
     def charged_bytes(self) -> int:
@@ -89,6 +93,8 @@ class ConnectionTracker:
         self._search_at = 0.0
         self._by_key: dict[str, dict[Connection, None]] = {}
         """Authenticated connections by access key id."""
+        self._key_scan_at: dict[str, float] = {}
+        """When a key that had no idle connection may be scanned again."""
 
     def add(self, channel: Connection) -> bool:
         """Register a connection, evicting idle or stalled ones if over the limit.
@@ -147,6 +153,7 @@ class ConnectionTracker:
         previous_channels.pop(channel, None)
         if not previous_channels:
             self._by_key.pop(channel.key_id, None)
+            self._key_scan_at.pop(channel.key_id, None)
         channel.key_id = key_id
         if key_id:
             self._by_key.setdefault(key_id, {})[channel] = None
@@ -160,10 +167,14 @@ class ConnectionTracker:
         channels = self.list_by_key(key_id)
         if len(channels) <= key_limit:
             return True
+        now = self._clock.seconds()
+        if now < self._key_scan_at.get(key_id, now):
+            return False
         idle_channel = next(
             (channel for channel in channels if channel.idle_since() is not None), None
         )
         if idle_channel is None:
+            self._key_scan_at[key_id] = now + SCAN_INTERVAL_S
             return False
         self.remove(idle_channel)
         idle_channel.close_now()

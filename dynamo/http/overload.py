@@ -64,7 +64,7 @@ class OverloadDetector:
         return max(SHORT_WAIT_S, self._initial_wait_s * decay)
 
     def count_arrival(
-        self, now: float, queue_length: int, longest_wait_s: float, *, is_paced: bool = False
+        self, now: float, queue_length: int, longest_wait_s: float, *, is_paced: bool, is_full: bool
     ) -> None:
         """Count a new request, given the queue's length and the age of its head.
 
@@ -74,7 +74,9 @@ class OverloadDetector:
         if now - self._current.started_at >= PERIOD_S:
             self._end_period(now)
             backlog_s = self._queue_s if is_paced else self._backlog_s
-            if now >= self._overloaded_until and self._is_overloaded(now, queue_length, backlog_s):
+            if now >= self._overloaded_until and (
+                is_full or self._is_overloaded(now, queue_length, backlog_s)
+            ):
                 self._overloaded_since = now
                 self._overloaded_until = now + RECOVERY_S
                 self._initial_wait_s = longest_wait_s

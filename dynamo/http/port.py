@@ -13,6 +13,7 @@ from dynamo.http.connections import ConnectionTracker
 from dynamo.http.errors import HttpResponse, error_response
 from dynamo.http.fair_queue import FairQueue
 from dynamo.http.forwarded import TrustedProxies
+from dynamo.http.send_turns import SendTurns
 from dynamo.http.spool import Spool
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.pause_detector import PauseDetector
@@ -91,6 +92,7 @@ class Port:
     """True if each connection is to be closed after its next response."""
 
     fair_queue: FairQueue = attrs.field(init=False)
+    send_turns: SendTurns = attrs.field(init=False)
 
     _second: int = attrs.field(default=-1, init=False)
     _status_lines: dict[int, bytes] = attrs.field(factory=dict, init=False)
@@ -98,6 +100,7 @@ class Port:
 
     def __attrs_post_init__(self) -> None:
         self.fair_queue = FairQueue(self.reactor)
+        self.send_turns = SendTurns(self.reactor)
         self.budget.add_reclaimer(self.connections.free_memory)
 
     def date(self) -> bytes:

@@ -30,6 +30,7 @@ from dynamo.http.request_body import BufferedBody, StreamingBody, incomplete_bod
 from dynamo.http.request_head import RequestHead
 from dynamo.http.response_channel import FRESH_S, ResponseChannel
 from dynamo.http.route_description import UNDESCRIBED, RouteDescription
+from dynamo.http.send_turns import TURN_BYTES
 from dynamo.http.shared_caches import add_private_headers
 from dynamo.runtime.timeline import CLIENT, RequestTimeline, begin_transfer, track_wait
 from dynamo.text.setting_changes import ChangeWarning, SettingChange
@@ -170,6 +171,15 @@ class Request(WebRequest):
     is_long_poll: bool = False
     """True if the handler mostly waits for an event, and so does not count as load."""
 
+    is_upload: bool = False
+    """True if the body is a file or a part of one. A route with several operations sets it."""
+
+    is_shed: bool = False
+    """True if the node has dropped the request under load, before it had any effect."""
+
+    _turn_bytes = 0
+    """The bytes sent in the current turn (`dynamo.http.send_turns`)."""
+
     def __init__(self, channel: ResponseChannel, head: RequestHead) -> None:
         super().__init__(channel, parsePOSTFormSubmission=False)  # type: ignore[arg-type]
         del self.requestHeaders  # Replaced by the lazy property below.
@@ -194,11 +204,6 @@ class Request(WebRequest):
         for name, value in parse_query(self.head.query):
             arguments.setdefault(name, []).append(value)
         return arguments
-
-    @cached_property
-    def is_upload(self) -> bool:
-        """True if the body is a file or a part of one. A route with several operations sets it."""
-        return self.description.balancing == "stream"
 
     @property
     def age_s(self) -> float:
@@ -310,10 +315,15 @@ class Request(WebRequest):
         """Send body data with backpressure. `head` holds response headers to send first."""
         begin_transfer()
         for offset in range(0, len(piece) or bool(head), SEND_BYTES):
+            if self._turn_bytes >= TURN_BYTES and not self.is_disconnected:
+                self._turn_bytes = 0
+                await self.site.send_turns.take(self.channel.key_id)
             if self.is_disconnected:
                 return
             channel = self.channel
-            channel.send(head + piece[offset : offset + SEND_BYTES])  # No copy for a whole piece.
+            data = head + piece[offset : offset + SEND_BYTES]  # No copy for a whole piece.
+            self._turn_bytes += len(data)
+            channel.send(data)
             head = b""
             if channel.blocked:
                 await track_wait(CLIENT, channel.when_writable())

@@ -14,10 +14,11 @@ from twisted.python.failure import Failure
 from werkzeug.exceptions import HTTPException, NotFound
 from werkzeug.routing import Map, MapAdapter, Rule
 
-from dynamo.errors import ClientLeft, DynamoError, marking_rejections
+from dynamo.errors import ClientLeft, DynamoError, Overloaded, marking_rejections
 from dynamo.http import error_handlers
 from dynamo.http.admission_queue import AdmissionQueue, reject_overloaded
 from dynamo.http.browser_guard import without_page_origin
+from dynamo.http.connections import ADMIN_KEY
 from dynamo.http.cors import CorsPolicy, intended_method
 from dynamo.http.gate import Gate
 from dynamo.http.request import Request
@@ -29,6 +30,9 @@ from dynamo.runtime import timeline
 STALE_WRITE_S = 2.0
 """Write requests older than this are dropped if the client has disconnected. The margin allows for
 clients that half-close immediately. Routes that store files use a stricter limit."""
+
+RESERVED_UPLOADS = 16
+"""A key with this few connections may start uploads until the memory is used up entirely."""
 
 PEER_ROUTES = "/peer/"
 
@@ -82,25 +86,49 @@ class Router:
 
     def serve(self, request: Request) -> None:
         """Start, queue or refuse a request. The body may still be arriving."""
-        site = request.site
-        request.queued_at = site.reactor.seconds()
+        request.queued_at = request.site.reactor.seconds()
+        queue = self._queue
         if _is_over_limit(request) and not self._is_exempt_from_limits(request):
             _reject_over_limit(request)
-        elif (
-            self._queue is not None
-            and self._queue.check_must_queue()
-            and not self._is_urgent(request)
-        ):
-            self._queue.add(request, self._dispatch)
-        else:
+        elif queue is None:
             self._dispatch(request)
+        elif not queue.check_must_queue() or self._is_urgent(request):
+            queue.count_direct_start()
+            self._dispatch(request)
+        else:
+            try:
+                request.site.charge_to_key(request)
+            except Overloaded as error:
+                reject_overloaded(request, error.queue)
+            else:
+                queue.add(request, request.channel.key_id, self._dispatch)
 
     def _is_exempt_from_limits(self, request: Request) -> bool:
         """Return True if a request is served even without free memory or connections."""
         if request.path in HEALTH_PATHS:
             return True
-        # Event streams could occupy the few connections that are kept for health checks.
-        return not (request.channel.guest or request.body.is_arriving) and self._is_urgent(request)
+        site = request.site
+        is_guest = request.channel.guest
+        if not (is_guest or request.body.is_arriving) and self._is_urgent(request):
+            return True
+        try:
+            site.charge_to_key(request)
+        except Overloaded:
+            return False
+        key = request.channel.key_id
+        if is_guest or site.budget.is_full:
+            return key == ADMIN_KEY and self._is_brief(request)
+        # The uploads of other keys have taken the room.
+        return bool(key) and len(site.connections.list_by_key(key)) <= RESERVED_UPLOADS
+
+    def _is_brief(self, request: Request) -> bool:
+        """Return False for files and event streams, which could occupy all guest connections."""
+        try:
+            _, _, arguments, _, description = self._match_route(request, request.method)
+        except HTTPException:
+            return False
+        is_api = description is not UNDESCRIBED
+        return is_api and "key" not in arguments and description.balancing not in ("slow", "stream")
 
     def _is_urgent(self, request: Request) -> bool:
         """Return True for health checks and commands, which must work during an overload."""
@@ -148,6 +176,7 @@ class Router:
     def _run_route(self, request: Request, route_match: RouteMatch) -> Any:
         """Authorize a request, and return its handler's result, which may be a Deferred."""
         app, endpoint, arguments, request.route, request.description = route_match
+        request.is_upload = request.description.balancing == "stream"
         if request.site.cors is not None:
             request.site.cors.add_vary_header(request, arguments)
         authorization = self._admit(request, arguments)
@@ -205,6 +234,7 @@ class Router:
         if is_change and request.check_client_left(STALE_WRITE_S):
             # The request may have waited in the socket during a process pause, while the client
             # made newer writes through another node. Peer requests are safe to apply late.
+            request.is_shed = True
             raise ClientLeft
         try:
             return None if self._gate is None else self._gate.check(request, arguments)

@@ -34,6 +34,9 @@ class Site(Port, ServerFactory):
     cors: CorsPolicy | None = None
     refusal_cors: RefusalCors | None = None
 
+    charge_to_key: Callable[[Request], None] = lambda request: None
+    """Sets `channel.key_id` for a request that has to wait, or raises `Overloaded`."""
+
     interceptor: Callable[[Request], None] | None = None
     """Intercepts requests before the router, for example to forward them to another process."""
 

@@ -61,11 +61,16 @@ def build_client_ports(
     sites.append((listen.api, api_site))
     for _, site in sites:
         site.describe_authenticated_error = partial(describe_api_port_error, node=node)
+        if access.gate is not None:
+            site.charge_to_key = access.gate.limits.charge_early
     if listen.s3 is not None and s3 is not None:
         from dynamo.features.s3.access.cors import S3RefusalCors  # Slow to import.
 
         s3_site = make_site([s3], s3_guard, inherited_access, describe_error)
-        s3_site.refusal_cors = S3RefusalCors(kernel.storage.buckets, site_hosts(kernel).names)
+        host_names = site_hosts(kernel).names
+        s3_site.refusal_cors = S3RefusalCors(kernel.storage.buckets, host_names)
+        if access.gate is not None:
+            s3_site.charge_to_key = partial(access.gate.limits.charge_early, s3_hosts=host_names)
         sites.append((listen.s3, s3_site))
     for _, site in sites:
         site.trusted_proxies = TrustedProxies(trusted_proxies)

@@ -61,7 +61,7 @@ class Server:
         self.after_response = lambda: None
 
     def send(self):
-        self.queue.add(Waiter(self), self.serve)
+        self.queue.add(Waiter(self), "", self.serve)
 
     def serve(self, request):
         self.waits.append(self.clock.now - request.queued_at)
@@ -95,7 +95,7 @@ class NginxWaiter(Waiter):
         assert answer.status == 425
         resent = NginxWaiter(self.server)
         resent.tier = "resent"
-        self.server.clock.callLater(0, self.server.queue.add, resent, self.server.serve)
+        self.server.clock.callLater(0, self.server.queue.add, resent, "", self.server.serve)
 
     def respond_with_error(self, error, status):
         """The node counts the refusal."""
@@ -104,7 +104,7 @@ class NginxWaiter(Waiter):
 @pytest.mark.parametrize(("seconds", "is_served"), [(13, True), (60, False)])
 def test_a_burst_that_nginx_has_stretched_is_served_if_it_fits_the_queue(seconds, is_served):
     server = Server()
-    server.send = lambda: server.queue.add(NginxWaiter(server), server.serve)
+    server.send = lambda: server.queue.add(NginxWaiter(server), "", server.serve)
     waits = server.offer(3 * CAPACITY, seconds) + server.offer(0, 60)
     assert len(waits) + server.queue.refused_count == 3 * CAPACITY * seconds
     assert (server.queue.refused_count == 0) == is_served
@@ -140,7 +140,7 @@ def test_slow_requests_pause_the_queue_for_a_limited_time(is_long_poll):
     for _ in range(LIMIT_MIN):
         request = Waiter(server)
         request.is_long_poll = is_long_poll
-        server.queue.add(request, server.running.add)
+        server.queue.add(request, "", server.running.add)
     server.offer(0, 1)
     assert server.offer(0.25, 4) == [pytest.approx(0 if is_long_poll else 2, abs=0.1)]
 
@@ -188,7 +188,7 @@ def test_requests_that_are_cheap_to_start_do_not_flood_the_reactor(body, monkeyp
         server.clock.callLater(0, work, request, 15)
 
     for _ in range(200):
-        server.queue.add(Waiter(server), serve)
+        server.queue.add(Waiter(server), "", serve)
     server.offer(0, 40)
     assert (len(in_progress), max(in_progress)) == (200, LIMIT_MIN)
 

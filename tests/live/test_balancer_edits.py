@@ -227,7 +227,7 @@ LIMITS = {
     "haproxy": (
         (r"(acl is_full .*) \d+", r"\1 500"),
         ("default-server maxconn 32", "default-server maxconn 128"),
-        ("maxconn 9000", "maxconn 1000"),
+        ("DYNAMO_MAXCONN 9000", "DYNAMO_MAXCONN 1000"),
         ("timeout server 12s", "timeout server 36s"),
         ("timeout server 75s", "timeout server 225s"),
     ),

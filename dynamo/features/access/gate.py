@@ -10,7 +10,7 @@ from dynamo.errors import AccessDenied, DynamoError, NoSuchBucket
 from dynamo.features.access.authorizer import AuthorizationSources
 from dynamo.features.access.credentials import NOBODY, Credentials, Principal, SessionEnded
 from dynamo.features.access.enforced_access import EnforcedRequestAccess
-from dynamo.features.access.key_limits import enforce_key_limits
+from dynamo.features.access.key_limits import KeyLimits
 from dynamo.features.access.private_responses import mark_private
 from dynamo.features.access.proxies import ProxyProblemSource
 from dynamo.features.access.refusals import denial_error
@@ -37,9 +37,7 @@ class AccessGate:
     credentials: Credentials
     buckets: BucketTable
     view: ClusterView
-    key_share: float
-    """Fraction of the node's connections and memory that one access key may use."""
-
+    limits: KeyLimits
     coordinator: Coordinator
     proxy_problems: ProxyProblemSource
     state: AuthorizationSources = attrs.field(init=False)
@@ -93,8 +91,7 @@ class AccessGate:
         ended_session = None
         try:
             client = self.credentials.identify(request, host_bucket)
-            if client.key_id is not None:
-                enforce_key_limits(request, client.key_id, self.key_share)
+            self.limits.charge(request, client)
             admitted_client = client
         except SessionEnded as error:
             ended_session = error.session

@@ -8,6 +8,7 @@ from dynamo.features.access.access_api import AccessApi
 from dynamo.features.access.bucket_access_api import BucketAccessApi
 from dynamo.features.access.credentials import Credentials
 from dynamo.features.access.gate import AccessGate
+from dynamo.features.access.key_limits import KeyLimits
 from dynamo.features.access.keys import AccessKeyManager
 from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.links_api import LinksApi
@@ -70,7 +71,7 @@ class AccessControl:
             self.credentials,
             kernel.storage.buckets,
             view,
-            config.limits.key_share,
+            KeyLimits(self.credentials, config.limits.key_share),
             coordinator,
             self.proxy_problems,
         )

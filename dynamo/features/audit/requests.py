@@ -29,6 +29,8 @@ _BUCKET_DELETE_ACTIONS = (
 
 def is_audit_worthy(request: Request) -> bool:
     """Return True for deletes, denied requests, and all changes whose route is not exempt."""
+    if request.is_shed:
+        return False  # An overload would displace the real history.
     if request.deletions or request.changes or request.code in REFUSED_STATUSES:
         return True
     note = request.audit_note

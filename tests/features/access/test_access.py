@@ -12,6 +12,7 @@ from dynamo.errors import AccessDenied, BucketExists, NoSuchBucket
 from dynamo.features.access.access_api import AccessApi
 from dynamo.features.access.credentials import Credentials
 from dynamo.features.access.gate import AccessGate
+from dynamo.features.access.key_limits import KeyLimits
 from dynamo.features.access.keys import AccessKeyManager, NewKey, NoSuchKey
 from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.proxies import ProxyProblemSource
@@ -344,11 +345,13 @@ class Node:
         self.random = 0
         sealing = SealingKeyring(self.buckets, (), self._random_bytes)
         self.keys = AccessKeyManager(self.buckets, sealing, self._random_bytes)
+        tokens = "the admin's token", "the metrics's token"
+        credentials = Credentials(self.keys, self.clock.seconds, *tokens)
         self.gate = AccessGate(
-            Credentials(self.keys, self.clock.seconds, "the admin's token", "the metrics's token"),
+            credentials,
             self.table,
             Alone(),  # type: ignore[arg-type]
-            key_share=0.5,
+            limits=KeyLimits(credentials, 0.5),
             coordinator=NoFiles(),  # type: ignore[arg-type]
             proxy_problems=ProxyProblemSource("n1"),
         )

@@ -51,6 +51,7 @@ def _render_shared_sections(
     values = {
         **DURATIONS,
         "backend": backend,
+        "s3_connections": _S3_CONNECTIONS if any(node.s3 for node in upstreams.nodes) else "",
         "refusal": error_template % "The load balancer is overloaded. Try again in a moment.",
         "tracking": _render_servers(addresses, "track nodes/{name}", upstreams),
         "unqueued": str(UNQUEUED_PER_NODE * len(addresses)),
@@ -131,6 +132,9 @@ _SHEDDING = """
 if { sc1_tracked } is_full is_behind { var(proc.overloaded) -m bool }
 """
 
+_S3_CONNECTIONS = """
+    http-request set-var(txn.load) fe_conn(dynamo_s3),add(txn.load)"""
+
 _DIVERT = """
     use_backend %(backend)s_overflow if { sc1_tracked } has_sent_many has_sent_enough"""
 
@@ -155,13 +159,16 @@ global
     log stdout format raw daemon
     user haproxy
     group haproxy
-    maxconn 9000
+    setenv DYNAMO_MAXCONN 9000  # the limits for an overload follow this number
+    maxconn "$DYNAMO_MAXCONN"
+    set-var proc.maxconn "int($DYNAMO_MAXCONN)"
     no strict-limits  # start even if the limit on open files is too low for maxconn
     # By default, HAProxy stops reusing connections to nodes at a fifth of its file descriptors.
     tune.pool-low-fd-ratio 90
     tune.pool-high-fd-ratio 95
-    # Only a request that fits into one buffer can be retried after it was sent.
-    tune.bufsize 1114112
+    # Only a request that fits into one buffer can be retried after it was sent. Each request that
+    # waits for a node takes one.
+    tune.bufsize 81920
     tune.http.maxhdr 1024  # each metadata entry is a header
 
 defaults
@@ -203,20 +210,31 @@ _FRONTEND = """\
     http-request set-header X-Overload-Status 429
     http-response set-status 503 if { status 429 }
 
-    # Buffer a body of up to 1 MiB, plus the other fields of a form, and stream larger ones.
-    acl is_large req.hdr_val(Content-Length) gt 1064960
-    acl is_large req.body_len gt 1064960
-    http-request set-var(txn.began) date(0,ms)
-    http-request wait-for-body time 1h unless is_large
-    # A link must not expire while its upload is buffered, so tell the nodes how long that took.
-    http-request set-header X-Forwarded-For %%[src]%%%%age=%%[date(0,ms),sub(txn.began)]ms \
-if { method PUT POST }
-
     # HAProxy's own errors hold no secret, so any web page may read them.
     http-request set-var(txn.origin) req.fhdr(Origin)
     http-response unset-var(txn.origin)
     http-after-response set-header Access-Control-Allow-Origin %%[var(txn.origin)] \
 if { var(txn.origin) -m found } { status 502:504 }
+
+    # Beyond maxconn, clients would wait unseen in the kernel. Near it, close idle connections and
+    # tell the nodes to shorten their queues. If that does not help, refuse the excess.
+    http-request set-var(txn.load) fe_conn(dynamo)%(s3_connections)s
+    http-request set-var(txn.load) var(txn.load),mul(100),div(proc.maxconn)
+    acl is_near_limit var(txn.load) -m int ge 85
+    acl is_at_limit var(txn.load) -m int ge 95
+    http-after-response set-header Connection close if is_near_limit
+    http-request del-header X-Backlog
+    http-request set-header X-Backlog full if is_near_limit
+    http-request return status 503 %(refusal)s if is_at_limit !is_exempt
+
+    # Buffer a body of up to 64 KiB, and stream larger ones.
+    acl is_large req.hdr_val(Content-Length) gt 65536
+    acl is_large req.body_len gt 65536
+    http-request set-var(txn.began) date(0,ms)
+    http-request wait-for-body time 1h unless is_large
+    # A link must not expire while its upload is buffered, so tell the nodes how long that took.
+    http-request set-header X-Forwarded-For %%[src]%%%%age=%%[date(0,ms),sub(txn.began)]ms \
+if { method PUT POST }
 
     # Count the requests that await a response. Downloads count only until their headers arrive.
     http-request track-sc1 str(started) table dynamo_counters unless is_exempt || is_large
