@@ -34,9 +34,9 @@ STALLED_S = 0.25
 SCAN_INTERVAL_S = 0.1
 """Minimum interval between scans of all connections, unless the last scan closed idle ones."""
 
-ANONYMOUS_KEY = "/anonymous"
-ADMIN_KEY = "/admin"
-"""These stand in for the clients without an access key. No real id has a slash."""
+ANONYMOUS_KEY = ",anonymous"
+ADMIN_KEY = ",admin"
+"""These stand in for the clients without an access key. No real id has a comma."""
 
 
 class Connection(Protocol):
