@@ -7,7 +7,8 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.ssl import CertificateOptions
 
-from dynamo.features.access.key_limits import enforce_key_limits
+from dynamo.features.access.credentials import Principal
+from dynamo.features.access.key_limits import KeyLimits
 from dynamo.http import request_head as heads
 from dynamo.http.client_progress import BYTES_PER_S_MIN, READER_PAUSE_S
 from dynamo.http.connections import GUESTS_MAX, STALLED_S, ConnectionTracker
@@ -86,7 +87,7 @@ class Port:
         """Let the clients of an access key, whose id is in the query, use half of everything."""
         key_id = request.head.query.decode()
         if key_id:
-            enforce_key_limits(request, key_id, share=0.5)
+            KeyLimits(None, 0.5).charge(request, Principal("key", key_id))
 
     def client(self) -> Client:
         return Client(self.site)
