@@ -210,7 +210,7 @@ def test_downloads_send_a_bounded_amount_in_each_iteration_and_keys_take_turns()
         node.iterate()
         assert count_turns([*crowd, light]) == sent_turns + TURNS_PER_ITERATION
     assert count_turns([light]) == DOWNLOAD_TURNS
-    crowd.pop().drop()
+    crowd.pop().vanish()
     node.iterate(20)
     assert [len(client.responses()[0].body) for client in crowd] == [DOWNLOAD_TURNS * MIB] * 9
     assert not [call for call in node.clock.calls if call.getTime() <= node.clock.seconds()]
