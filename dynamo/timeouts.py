@@ -26,10 +26,10 @@ QUEUE_S = 6 * REQUEST_S
 SHORT_QUEUE_S = 2.0
 """The part of that wait for which `BALANCER_RESPONSE_S` allows."""
 
-BURST_S = 6.0
-"""Requests outpace responses. After this, a backlog of `REQUEST_S` counts as an overload."""
-
 # A load balancer.
+
+BURST_S = 6.0
+"""Requests outpace responses. After this, a backlog of `REQUEST_S` in HAProxy is an overload."""
 
 BALANCER_CONNECT_S = 2.0
 BALANCER_CHECK_S = 3.0

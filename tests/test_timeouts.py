@@ -11,12 +11,11 @@ from dynamo.client import balanced_client, node_client, pipe_body, queue_wait, t
 from dynamo.features.s3.commands.balancers import haproxy
 from dynamo.http.admission_limit import STARVED_LIMIT_MIN
 from dynamo.http.client_progress import BYTES_PER_S_MIN, SENDER_PAUSE_S
-from dynamo.http.overload import OverloadDetector
 from dynamo.kernel.peers import peer_agent
 from dynamo.kernel.settings import LimitsConfig
 
 LIMITS = LimitsConfig()
-QUEUE_S = OverloadDetector(LIMITS.request_timeout).wait_max_s(0)
+QUEUE_S = timeouts.QUEUE_S
 CLIENT_BACKLOG_S = node_client.READ_TIMEOUT_S + queue_wait.QUEUE_S
 
 ORDERS = {

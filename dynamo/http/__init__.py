@@ -10,6 +10,7 @@
     router          applies `browser_guard`, `cors` and the authorization `gate`, then calls Klein
     admission_queue delays client requests on a busy node, and refuses them during `overload`
     admission_limit how many of the queued requests may run at once
+    turns           the order of access keys in that queue, and of downloads in `send_turns`
     request         request and response API (`response_channel`, `chunked_response`)
     forwarded       identifies the client and the public origin behind a proxy
     shared_caches   the headers that keep a private file out of a proxy's cache

@@ -5,19 +5,21 @@ peers, gossip and health checks get prompt responses. The backlog must not move 
 either, where it would cause hedges and timeouts, so `AdmissionLimit` bounds the started requests.
 """
 
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Collection
+from itertools import islice, takewhile
 
 from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import Overloaded
 from dynamo.http.admission_limit import STARVED_LIMIT_MIN, AdmissionLimit
+from dynamo.http.connections import CONNECTIONS_MAX
 from dynamo.http.errors import HttpResponse
-from dynamo.http.overload import OverloadDetector
+from dynamo.http.overload import CONNECTIONS_SHARE, OVERLOAD_S, SHORT_WAIT_S, AbandonmentMeter
 from dynamo.http.request import Request
 from dynamo.http.retries import add_outcome_header
 from dynamo.http.turns import KeyTurns
-from dynamo.timeouts import REQUEST_S, SHORT_QUEUE_S
+from dynamo.timeouts import QUEUE_S, REQUEST_S, SHORT_QUEUE_S
 
 DIRECT_MAX = 64
 """A node that runs this many requests is busy, so new ones have to queue."""
@@ -26,6 +28,9 @@ TURN_S = 0.01
 TURN_REQUESTS_MAX = 32
 """One reactor iteration starts at most this many requests. It stops after `TURN_S`, but only on
 a busy node, because requests that start together share batches and commits."""
+
+TURN_REFUSALS_MAX = 256
+"""One reactor iteration refuses at most this many requests of a key."""
 
 RECHECK_INTERVAL_S = 0.025
 """The pause at the concurrency limit. The requests that start after it share batches."""
@@ -50,10 +55,14 @@ class AdmissionQueue:
         timeout_s: float,
         congestion_s: Callable[[], float],
         since_pause_s: Callable[[], float],
+        connections_max: int = CONNECTIONS_MAX,
     ) -> None:
         self._clock = clock
         self._running = running
-        self._detector = OverloadDetector(max(timeout_s, REQUEST_S))
+        self._wait_max_s = QUEUE_S * max(1, timeout_s / REQUEST_S)
+        self._length_max = CONNECTIONS_SHARE * connections_max
+        self._meters: defaultdict[str, AbandonmentMeter] = defaultdict(AbandonmentMeter)
+        self._overloaded_until: dict[str, float] = {}
         self._is_scheduled = False
         self.limit = AdmissionLimit(running, congestion_s, since_pause_s)
         self._direct_count = 0
@@ -95,14 +104,6 @@ class AdmissionQueue:
     def add(self, request: Request, key: str, start: StartRequest) -> None:
         """Call `start(request)` in a turn of the access key `key`, or refuse the request."""
         backlog_mode = request.header(b"x-backlog")
-        if backlog_mode != "resent":  # Otherwise its first attempt has counted.
-            self._detector.count_arrival(
-                request.queued_at,
-                len(self.waiting) + 1,
-                self.wait_s,
-                is_paced=backlog_mode == "return",
-                is_full=backlog_mode == "full",
-            )
         if backlog_mode == "return":
             oldest = next(iter(self._turns.items_of(key)), request)
             if request.queued_at - oldest.queued_at > SHORT_QUEUE_S:
@@ -111,7 +112,14 @@ class AdmissionQueue:
             self._returnable[request] = None
         self.waiting[request] = key, start
         self._turns.add(key, request)
+        if backlog_mode == "full" or len(self.waiting) > self._length_max:
+            is_long = len(self._turns.items_of(key)) * len(self._turns) >= len(self.waiting)
+            if is_long:  # A key with less than the average is not to blame.
+                self._begin_overload(key, request.queued_at)
         self._ensure_turn()
+
+    def _begin_overload(self, key: str, now: float) -> None:
+        self._overloaded_until.setdefault(key, now + OVERLOAD_S)
 
     def _ensure_turn(self) -> None:
         if not self._is_scheduled:
@@ -127,7 +135,7 @@ class AdmissionQueue:
             self.limit.lagged_at = now
         free_slots = self.limit.count_free_slots(now)
         try:
-            self._drop_expired(now)
+            self._refuse_expired(now)
             self._return_delayed(now)
             for _ in range(min(len(self.waiting), free_slots, TURN_REQUESTS_MAX)):
                 self._start_next(now)
@@ -138,12 +146,19 @@ class AdmissionQueue:
             if self._is_scheduled:
                 self._schedule_turn(0 if free_slots else RECHECK_INTERVAL_S)
 
-    def _drop_expired(self, now: float) -> None:
-        cutoff = now - self._detector.wait_max_s(now)
-        while self.waiting and (request := next(iter(self.waiting))).queued_at < cutoff:
-            self._remove(request)
-            self._detector.count_refusal(now)
-            self._refuse(request)
+    def _refuse_expired(self, now: float) -> None:
+        if self.wait_s > self._wait_max_s:
+            key, _ = next(iter(self.waiting.values()))
+            self._begin_overload(key, now)
+        for key, until in list(self._overloaded_until.items()):
+            if now >= until:
+                del self._overloaded_until[key]
+                self._meters.pop(key, None)
+                continue
+            oldest = islice(self._turns.items_of(key), TURN_REFUSALS_MAX)
+            for request in list(takewhile(lambda r: r.queued_at < now - SHORT_WAIT_S, oldest)):
+                self._remove(request)
+                self._refuse(request)
 
     def _return_delayed(self, now: float) -> None:
         cutoff = now - SHORT_QUEUE_S
@@ -154,21 +169,25 @@ class AdmissionQueue:
     def _start_next(self, now: float) -> None:
         """Start a request of the next key, if there is one that still has a connection."""
         while self.waiting:
-            request = next(iter(self._turns.items_of(self._turns.next_key())))
+            key = self._turns.next_key()
+            requests = self._turns.items_of(key)
+            request = next(reversed(requests) if key in self._overloaded_until else iter(requests))
+            if self._meters[key].count_turn(now, request.queued_at, request.left_at):
+                self._begin_overload(key, now)
             start = self._remove(request)
-            if request.is_disconnected or request.finished:
-                self._detector.count_departure(is_abandoned=True)
-                continue
             # After a half-close, a read is still served, and the router rejects a write.
-            self._detector.count_departure(is_abandoned=request.check_client_left())
-            self.limit.add(request, now)
-            start(request)
-            return
+            if not (request.is_disconnected or request.finished):
+                self.limit.add(request, now)
+                start(request)
+                return
 
     def _remove(self, request: Request) -> StartRequest:
         key, start = self.waiting.pop(request)
         self._turns.remove(key, request)
         self._returnable.pop(request, None)
+        if key not in self._turns:
+            self._meters.pop(key, None)
+            self._overloaded_until.pop(key, None)
         return start
 
     def _refuse(self, request: Request) -> None:

@@ -13,6 +13,7 @@ aborted so that the client detects truncation. A client disconnect cancels the h
 
 from collections.abc import Sequence
 from functools import cached_property
+from math import inf
 from typing import Any, Literal
 
 import msgspec
@@ -137,6 +138,9 @@ class Request(WebRequest):
 
     is_disconnected: bool = False
     """True if the connection was lost before the response was complete."""
+
+    left_at: float = inf
+    """When the client has closed or half-closed its connection."""
 
     route: str = ""
     """The rule that matched the path, such as `/v1/buckets/<bucket>`, for metrics."""

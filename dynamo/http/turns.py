@@ -13,6 +13,9 @@ class KeyTurns[T]:
         """Return the number of keys."""
         return len(self._items)
 
+    def __contains__(self, key: str) -> bool:
+        return key in self._items
+
     def items_of(self, key: str) -> OrderedDict[T, None]:
         return self._items.get(key) or OrderedDict()
 

@@ -8,6 +8,7 @@ import pytest
 
 from dynamo.http.admission_limit import LIMIT_MIN, STARVED_LIMIT_MIN, STARVED_S
 from dynamo.http.admission_queue import DIRECT_MAX, AdmissionQueue
+from dynamo.http.overload import OVERLOAD_S
 from dynamo.http.request_body import BufferedBody
 from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.site import ApiRoutes, site
@@ -23,20 +24,18 @@ class Waiter:
     method = b"GET"
     path = b"/"
     extra_headers = ()
-    finished = startedWriting = False
+    finished = startedWriting = is_shed = False
     is_long_poll = False
     body = BufferedBody(b"")
 
     def __init__(self, server):
         self.server = server
         self.queued_at = server.clock.now
+        self.left_at = self.queued_at + server.client_timeout_s
 
     @property
     def is_disconnected(self):
-        return self.server.clock.now - self.queued_at > self.server.client_timeout_s
-
-    def check_client_left(self):
-        return self.is_disconnected
+        return self.server.clock.now > self.left_at
 
     def header(self, name):
         return None
@@ -44,24 +43,27 @@ class Waiter:
     def respond_with_error(self, error, status):
         assert status == 503
         self.server.waits_of_refused.append(self.server.clock.now - self.queued_at)
+        self.server.after_response()
 
 
 class Server:
     """A busy node, whose CPU serves `CAPACITY` requests per second."""
 
-    def __init__(self, client_timeout_s=inf, congestion_s=1, since_pause_s=inf):
+    def __init__(self, client_timeout_s=inf, congestion_s=1, since_pause_s=inf, connections=10**4):
         self.clock = VirtualTimeScheduler()
         self.running = set(range(DIRECT_MAX))
         self.queue = AdmissionQueue(
-            self.clock, self.running, 10, lambda: congestion_s, lambda: since_pause_s
+            self.clock, self.running, 10, lambda: congestion_s, lambda: since_pause_s, connections
         )
         self.client_timeout_s = client_timeout_s
         self.waits = []
         self.waits_of_refused = []
         self.after_response = lambda: None
 
-    def send(self):
-        self.queue.add(Waiter(self), "", self.serve)
+    def send(self, key=""):
+        request = Waiter(self)
+        self.queue.add(request, key, self.serve)
+        return request
 
     def serve(self, request):
         self.waits.append(self.clock.now - request.queued_at)
@@ -117,10 +119,10 @@ def test_a_thousand_clients_in_a_closed_loop_are_served():
     assert len(server.offer(500, 2) + server.offer(0, 100)) == 3000
 
 
-@pytest.mark.parametrize("client_timeout_s", [2, inf])
+@pytest.mark.parametrize(("client_timeout_s", "connections"), [(2, 10**4), (inf, 1000)])
 @pytest.mark.parametrize("factor", [1.5, 2, 5])
-def test_sustained_overload_is_refused_and_leaves_no_backlog(factor, client_timeout_s):
-    server = Server(client_timeout_s)
+def test_sustained_overload_is_refused_and_leaves_no_backlog(factor, client_timeout_s, connections):
+    server = Server(client_timeout_s, connections=connections)
     server.offer(factor * CAPACITY, 35)
     waits = server.offer(factor * CAPACITY, 5)
     assert len(waits) > 0.95 * 5 * CAPACITY
@@ -132,6 +134,57 @@ def test_sustained_overload_is_refused_and_leaves_no_backlog(factor, client_time
     assert max(server.offer(CAPACITY / 2, 1)) < 0.1
     server.offer(5 * CAPACITY, 1)
     assert server.queue.refused_count == refused > 0
+
+
+@pytest.mark.parametrize("client_timeout_s", [1, 5])
+@pytest.mark.parametrize("factor", [1.05, 1.1, 1.2, 2, 4])
+def test_goodput_stays_near_the_capacity_in_any_overload(factor, client_timeout_s):
+    server = Server(client_timeout_s)
+    server.offer(factor * CAPACITY, 120)
+    waits = server.offer(factor * CAPACITY, 240)
+    latency_s = 0.2
+    assert sum(wait + latency_s < client_timeout_s for wait in waits) > 0.8 * 240 * CAPACITY
+
+
+def test_clients_that_never_give_up_are_refused_quickly_after_a_minute():
+    server = Server()
+    server.offer(2 * CAPACITY, 125)
+    assert max(server.offer(2 * CAPACITY, 5)) < 1
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_another_application_with_the_same_key_causes_no_refusals(is_killed):
+    server = Server()
+    for number in range(20 * CAPACITY):
+        request = server.send()
+        if number % 2:
+            request.left_at = 5 if is_killed else 0.3
+    server.offer(0, 20)
+    assert not server.queue.waiting
+    assert server.queue.refused_count == 0
+
+
+def test_the_retries_of_a_closed_loop_do_not_sustain_an_overload():
+    server = Server(client_timeout_s=2)
+    server.after_response = server.send
+    server.offer(3 * CAPACITY, 5)
+    server.client_timeout_s = inf
+    server.offer(0, OVERLOAD_S)
+    refused_count = server.queue.refused_count
+    server.offer(0, 30)
+    assert server.queue.refused_count == refused_count > 0
+    assert len(server.queue.waiting) > CAPACITY
+
+
+def test_only_the_key_that_takes_the_connections_is_refused():
+    server = Server(connections=1000)
+    light_requests = [server.send("light") for _ in range(100)]
+    for _ in range(700):
+        server.send("busy")
+    light_requests.append(server.send("light"))
+    server.offer(0, 10)
+    assert server.queue.refused_count > 600
+    assert not any(request.is_shed for request in light_requests)
 
 
 @pytest.mark.parametrize("is_long_poll", [False, True])

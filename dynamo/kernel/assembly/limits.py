@@ -63,16 +63,18 @@ class SharedLimits:
             self.clients.after_stalls = return_free_memory
         self.running: set[Request] = set()
         """Client requests whose handlers have not finished."""
+        connections_max = min(limits.connections, open_files - reserved_files)
         self._queue = AdmissionQueue(
             reactor,
             self.running,
             limits.request_timeout,
             congestion_s,
             env.pauses.check_time_since_pause,
+            connections_max,
         )
         self._ignored_options = IgnoredOptionCounter(reactor)
         self._connections = {
-            "api": ConnectionTracker(reactor, min(limits.connections, open_files - reserved_files)),
+            "api": ConnectionTracker(reactor, connections_max),
             "cluster": ConnectionTracker(reactor, reserved_files // 2),
         }
 
