@@ -143,7 +143,7 @@ limits:
   idle_timeout: 75.0       # seconds until an unused connection is closed, or one whose client does
                            # not read its response
   key_share: 0.8           # the clients of one access key may use this fraction of `memory_bytes`, of
-                           # `connections` and of `settings_bytes`
+                           # `connections` and of `settings_bytes`. Anonymous clients count as one key.
   buckets: 10000           # maximum number of buckets
   buckets_per_key: 1000    # buckets that one access key may own
   deleted_bucket_grace: 1d # how long `dynamo bucket undelete` can restore a bucket that was deleted

@@ -30,7 +30,7 @@ FAULTS = ("kill", "freeze", "cut", "fill", "stop")
 HOSTS = {"n1": "192.0.2.1", "n2": "192.0.2.2", "n3": "192.0.2.3"}
 BALANCER_HOST = "192.0.2.100"
 SLOWEST_S = 20.0
-HAPROXY_BUFFER_BYTES = 1 << 20
+HAPROXY_BUFFER_BYTES = 64 << 10
 
 
 def run(command: str) -> None:
