@@ -26,7 +26,14 @@ from statistics import median
 from typing import NamedTuple
 
 from bench.harness.clusters import exported, scratch_folder
-from bench.harness.nodes import ADMIN_TOKEN, ROOT, free_port, require_programs, write_certificate
+from bench.harness.nodes import (
+    ADMIN_TOKEN,
+    CERTIFICATE,
+    ROOT,
+    free_port,
+    require_programs,
+    write_certificate,
+)
 from bench.harness.report import (
     add_quick,
     format_range,
@@ -159,7 +166,7 @@ def make_environment(minio: Store, target: Store) -> dict[str, str]:
         values |= {"ACCESS_KEY_ID": store.key[0], "SECRET_ACCESS_KEY": store.key[1]}
         environment |= {f"RCLONE_CONFIG_{remote}_{name}": value for name, value in values.items()}
     if target.tls:
-        certificates = minio.folder / "public.crt", node.log.with_name("cert.pem")
+        certificates = minio.folder / "public.crt", node.log.with_name(CERTIFICATE)
         bundle = target.folder / "certificates.pem"
         bundle.write_text("".join(path.read_text() for path in certificates))
         environment |= {"DYNAMO_CA": str(certificates[1]), "SSL_CERT_FILE": str(bundle)}

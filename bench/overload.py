@@ -11,21 +11,24 @@ import asyncio
 import gc
 import json
 import os
-import random
-import re
-import resource
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
-from itertools import cycle
 from pathlib import Path
 
+from bench.harness.balancer import TRUST_BALANCER, running_printed_balancer
 from bench.harness.clusters import Cluster, exported, running_cluster
-from bench.harness.fixed_rate import LoadGenerator, Result, percentile_s
+from bench.harness.fixed_rate import (
+    NORMAL_SHARE,
+    LoadGenerator,
+    Result,
+    count_failures,
+    goodput,
+    percentile_s,
+    recovery_s,
+)
 from bench.harness.nodes import (
     ADMIN_TOKEN,
-    KIB,
     ROOT,
     SECRET,
     Process,
@@ -36,18 +39,16 @@ from bench.harness.nodes import (
     require_programs,
     wait_until,
 )
+from bench.harness.own_errors import raise_file_limit
 from bench.harness.report import add_quick, format_table, make_parser, publish, say, verdict
+from bench.harness.small_requests import encode_mix, repeat_with_bodies, store_small_files
 from bench.harness.stores import Store, patiently
-from dynamo.features.s3.commands.balancers import haproxy
-from dynamo.features.s3.commands.balancers.upstreams import CA_FILE, Upstream, Upstreams
 
 PARTS = ("overload", "latency")
 OBJECTS = 1000
 CLIENTS = 128
 WARM_UP_S = 3
 CAPACITY_S = 10
-NORMAL_SHARE = 0.3
-"""The normal rate as a fraction of the capacity."""
 AFTERWARDS_S = 15
 SETTLE_S = 300
 NICENESS = 10
@@ -64,45 +65,18 @@ def lower_priority() -> None:
 
 @contextmanager
 def balanced_store(cluster: Cluster) -> Iterator[Store]:
-    """Start HAProxy, and yield its S3 port. It uses TLS only towards the nodes.
-
-    HAProxy shares the nodes' CPUs, so it has one thread, small buffers and no log.
-    """
+    """Start HAProxy, and yield its S3 port. It uses TLS only towards the nodes."""
     assert cluster.access_key is not None
     first = cluster.nodes[0]
-    folder = first.log.parent
-    store = Store(folder, [free_port()], tls=False, key=cluster.access_key, servers=cluster.nodes)
-    nodes = [
-        Upstream(node.name, f"127.0.0.1:{node.port}", f"127.0.0.1:{s3_port}")
-        for node, s3_port in zip(cluster.nodes, cluster.s3_ports, strict=True)
-    ]
-    text = haproxy.render_config(Upstreams(nodes, "bench" if first.tls else ""))
-    text = re.sub(r"(?m)^ +(user|group|log|option httplog)\b.*", "", text)
-    text = re.sub(r"tune.bufsize \d+", "nbthread 1", text)
-    text = text.replace(":8080\n", f":{free_port()}\n").replace(CA_FILE, "cert.pem")
-    text = text.replace(":9080\n", f":{store.port}\n")
-    (folder / "haproxy.cfg").write_text(text)
-    balancer = Process("haproxy", ["haproxy", "-db", "-f", "haproxy.cfg"], store.port, folder)
-    try:
-        yield store
-    finally:
-        balancer.kill()
+    with running_printed_balancer("haproxy", first) as (_, port):
+        yield Store(first.log.parent, [port], False, cluster.access_key, cluster.nodes)
 
 
 def prepare_requests(store: Store) -> Iterator[bytes]:
     """Create the bucket and its objects, and return an endless sequence of PUTs and GETs."""
-    body = random.randbytes(4 * KIB)
     patiently(lambda: store.ask("PUT", ""))
-    with ThreadPoolExecutor(16) as pool:
-        list(pool.map(lambda number: store.ask("PUT", f"read/{number}", body), range(OBJECTS)))
-
-    def encode(method: str, key: str, content: bytes) -> bytes:
-        return store.encode_head(method, key, len(content)) + content
-
-    requests = [encode("GET", f"read/{number}", b"") for number in range(OBJECTS)] * 10
-    requests += [encode("PUT", f"written/{number}", body) for number in range(len(requests))]
-    random.shuffle(requests)
-    return cycle(requests)
+    store_small_files(store, OBJECTS)
+    return repeat_with_bodies(encode_mix(store, OBJECTS))
 
 
 def wait_until_settled(nodes: Sequence[Process]) -> None:
@@ -114,25 +88,6 @@ def wait_until_settled(nodes: Sequence[Process]) -> None:
         return not status.get("change") and states == [("alive", "active", 0)] * len(nodes)
 
     wait_until("the cluster has settled", is_settled, SETTLE_S, step_s=1)
-
-
-def goodput(results: Sequence[Result], seconds: float) -> float:
-    """Return the successful responses per second during the first `seconds`."""
-    until = min(each.due for each in results) + seconds
-    return sum(each.is_ok and each.ended <= until for each in results) / seconds
-
-
-def recovery_s(results: Sequence[Result], normal_s: float) -> int:
-    """Return the end of the last second with a failure, or with a p90 above `normal_s`."""
-    seconds: dict[int, list[Result]] = {}
-    for each in results:
-        seconds.setdefault(int(each.due - results[0].due) + 1, []).append(each)
-    abnormal = [
-        second
-        for second, found in seconds.items()
-        if percentile_s(found, 0.9) > normal_s or not all(each.is_ok for each in found)
-    ]
-    return max(abnormal, default=0)
 
 
 def latency_row(name: str, results: Sequence[Result]) -> list[object]:
@@ -173,7 +128,8 @@ class Benchmark:
             rows.append(latency_row("one node joining", await self._add_node(rate)))
         self.load.close_idle()
         head = [f"At {rate} requests/s", "requests", "failed", "p50 ms", "p99 ms", "p99.9 ms"]
-        return "\n\n".join([*texts, format_table(head, rows)])
+        own_errors = f"The generator's own errors: {self.load.own_errors.total()}."
+        return "\n\n".join([*texts, format_table(head, rows), own_errors])
 
     async def _overload(self, capacity: float, rate: int, normal_s: float) -> str:
         during, afterwards = await asyncio.gather(
@@ -189,8 +145,7 @@ class Benchmark:
         rows = [
             ["successful, of the capacity", f"{share:.0%}"],
             ["their p99 in the last quarter", f"{percentile_s(late, 0.99):.1f} s"],
-            ["refused with 503", sum(each.status == 503 for each in during)],
-            ["failed otherwise", sum(not each.is_ok and each.status != 503 for each in during)],
+            *count_failures(during).items(),
             ["reports that a node is down", len(list_down_reports(self.store.servers))],
             ["latency is normal after", f"{recovery} s"],
         ]
@@ -216,7 +171,7 @@ class Benchmark:
             "joiner",
             (free_port(), free_port()),
             [int(member["cluster"].rpartition(":")[2])],
-            "access: keys\n",
+            f"access: keys\n{TRUST_BALANCER}",
             zone="new",
             tree=self.tree,
             enter=lower_priority,
@@ -244,12 +199,12 @@ def main() -> None:
     if given.nodes < 3 or min(given.seconds, given.clients, given.rate or 1) < 1:
         parser.error("--nodes must be at least 3, and the other numbers must be positive.")
     require_programs(["haproxy", "openssl"])
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    raise_file_limit()
     with ExitStack() as stack:
         tree = stack.enter_context(exported(given.commit)) if given.commit else ROOT
         started = running_cluster(
             given.nodes,
+            TRUST_BALANCER,
             s3=True,
             keys=True,
             tls=given.tls,

@@ -28,15 +28,20 @@ KIB, MIB = 1 << 10, 1 << 20
 ADMIN_TOKEN = "the-admin-token-of-this-benchmark"
 ADMIN = {"Authorization": f"Bearer {ADMIN_TOKEN}", "Content-Type": "application/json"}
 SECRET = "k3Jd9sQ0vXb7Lm2Pz8Rt5Yw1Nc4Hf6Ga"
+CERTIFICATE = "cert.pem"
+"""The self-signed certificate of nodes with TLS, in their folder."""
 
 TRUSTING = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 """TLS for clients that accept any certificate. Their servers were started here."""
 TRUSTING.check_hostname, TRUSTING.verify_mode = False, ssl.CERT_NONE
 
 
-def free_port() -> int:
-    """Return a port that is free. It is never returned again, and the kernel gives it to nobody."""
-    return free_ports(1)[0]
+def free_port(processes: int = 1) -> int:
+    """Return a port that is free. It is never returned again, and the kernel gives it to nobody.
+
+    The same holds for the ports that further `processes` of a node derive from it.
+    """
+    return free_ports(1, processes)[0]
 
 
 def ask(
@@ -225,7 +230,7 @@ def start_nodes(
     if keys or tls:
         more += f"access: {'keys' if keys else 'open'}\n"
     if tls:
-        cert, key = folder / "cert.pem", folder / "key.pem"
+        cert, key = folder / CERTIFICATE, folder / "key.pem"
         write_certificate(cert, key)
         more += f"tls: {{cert: {cert}, key: {key}}}\n"
         variables["DYNAMO_CLUSTER_SECRET"] = SECRET
@@ -269,7 +274,14 @@ def write_certificate(cert: Path, key: Path, *addresses: str) -> None:
     """Let `openssl` make a certificate for loopback and for further addresses."""
     names = ",".join(f"IP:{address}" for address in ("127.0.0.1", *addresses))
     command = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=bench"
-    more = ["-addext", f"subjectAltName={names}", "-out", str(cert), "-keyout", str(key)]
+    more = [
+        "-addext",
+        f"subjectAltName=DNS:localhost,{names}",
+        "-out",
+        str(cert),
+        "-keyout",
+        str(key),
+    ]
     subprocess.run([*command.split(), *more], check=True, capture_output=True)
 
 

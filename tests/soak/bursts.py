@@ -7,7 +7,6 @@ that three nodes reach with a few clients. It requires nginx and HAProxy.
 import argparse
 import asyncio
 import io
-import resource
 import tempfile
 from collections import Counter
 from contextlib import closing, redirect_stdout
@@ -16,6 +15,7 @@ from time import monotonic
 
 from twisted.internet.task import react
 
+from bench.harness.own_errors import name_own_error, raise_file_limit
 from dynamo.features.s3.commands.connect import BALANCERS
 from tests.support.balancers import KEY, BalancedCluster, find_program
 
@@ -32,6 +32,8 @@ CLIENTS_MAX = 8000
 BYTES_MAX = 10**9
 ARRIVALS_PER_S = 2000
 TIMEOUT_S = 120
+UNSENT = "unsent: "
+"""Begins the outcome of a request that failed by the generator's own fault."""
 
 
 async def send(port: int, line: str, body: bytes, delay_s: float) -> str:
@@ -48,7 +50,8 @@ async def send(port: int, line: str, body: bytes, delay_s: float) -> str:
                 writer.write(head.encode() + body)
                 response = await reader.read()
     except OSError as error:
-        return type(error).__name__
+        cause = name_own_error(error)
+        return UNSENT + cause if cause else type(error).__name__
     status = response[9:12].decode()
     return status if status == "200" else f"{status} {response[-100:]!r}"
 
@@ -74,7 +77,10 @@ async def check_health(port: int, burst: asyncio.Task[Counter[str]]) -> float:
 
 
 async def measure(ports: list[int], arguments: argparse.Namespace) -> bool:
-    """Send a burst of each workload, print the statuses, and return True if all are 200."""
+    """Send a burst of each workload, print the statuses, and return True if all are 200.
+
+    The generator's own errors are printed apart. They make the burst too small, so it fails too.
+    """
     for _ in range(10):
         await send_burst(ports, 100, f"PUT {OBJECTS}/{{}}", 0)
     failures = 0
@@ -91,11 +97,14 @@ async def measure(ports: list[int], arguments: argparse.Namespace) -> bool:
         burst = asyncio.create_task(send_burst(ports, count, line, size))
         slowest_s = await check_health(ports[0], burst)
         statuses = await burst
+        unsent = {key: statuses.pop(key) for key in list(statuses) if key.startswith(UNSENT)}
         print(
             f"  {workload}: {dict(statuses)} in {monotonic() - started_at:.0f} s. "
             f"The slowest health check took {slowest_s:.1f} s.",
             flush=True,
         )
+        if unsent:
+            print(f"  The generator's own errors, which are not the balancer's: {unsent}")
         failures += count - statuses["200"]
     return not failures
 
@@ -142,8 +151,7 @@ def main() -> None:
     arguments = parser.parse_args()
     if missing := [name for name in arguments.balancers if not find_program(name)]:
         raise SystemExit(f"Install {' and '.join(missing)} first.")
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    raise_file_limit()
     react(check, [arguments])
 
 
