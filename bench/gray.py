@@ -60,6 +60,7 @@ from bench.harness.stores import (
     enter_namespace,
     patiently,
     running_store,
+    with_tls,
 )
 
 PHASES = ("healthy", "stalls", "slow disk", "distant")
@@ -210,7 +211,7 @@ def measure_requests(
 ) -> Iterator[tuple[str, str, float]]:
     """Yield the name, the phase and the milliseconds of each request."""
     program = name if name in OTHERS else "ours"
-    variant = f"{program}-tls" if options.tls and f"{program}-tls" in LABELS else program
+    variant = with_tls(program) if options.tls else program
     repeats = math.ceil(options.request_rate * options.request_seconds / len(options.requests))
     with ExitStack() as stack:
         tree = ROOT if name == program else stack.enter_context(exported(name))

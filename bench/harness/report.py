@@ -42,10 +42,11 @@ def verdict(is_met: bool) -> str:
     return "ok" if is_met else "MISSED"
 
 
-def format_range(figures: Sequence[float]) -> str:
+def format_range(figures: Sequence[float], decimals: int | None = None) -> str:
     """Return the median of the rounds, with the lowest and the highest figure in parentheses."""
     middle = median(figures)
-    decimals = 2 if middle < 1 else 1 if middle < 20 else 0
+    if decimals is None:
+        decimals = 2 if middle < 1 else 1 if middle < 20 else 0
     extremes = (f"{figure:.{decimals}f}" for figure in (min(figures), max(figures)))
     return "{:.{}f} ({}\N{EN DASH}{})".format(middle, decimals, *extremes)
 

@@ -12,6 +12,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from bench.harness.balancer import running_balancer
 from bench.harness.clusters import running_cluster, scratch_folder
@@ -29,6 +30,7 @@ from bench.harness.nodes import (
 )
 from dynamo import __version__
 from dynamo.features.access.rules.signature_v4 import presign_query
+from tests.support.launcher import PORTS
 from tests.support.signing import Signer
 
 OWN_ADDRESS = "192.0.2.1"
@@ -37,6 +39,8 @@ OWN_ADDRESS = "192.0.2.1"
 
 KEY = "GK" + "0" * 24, "1" * 64
 """The access key for the other stores, in the form that Garage demands."""
+
+READER_KEY = "GK" + "2" * 24, "3" * 64
 
 VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 
@@ -209,17 +213,20 @@ def _start_minio(store: Store) -> None:
         store.start(*command, MINIO_UPDATE="off", **variables)
 
 
+def _run_tool(store: Store, *command: str, **variables: str) -> str:
+    """Run an administrative command in the store's folder until it succeeds. Return its output."""
+    environment = {**os.environ, "HOME": str(store.folder), **variables}
+    run = partial(subprocess.run, check=True, capture_output=True, text=True)
+    return patiently(lambda: run(command, cwd=store.folder, env=environment).stdout.strip())
+
+
+def _run_garage(store: Store, number: int, *words: str) -> str:
+    return _run_tool(store, "garage", "-c", f"{number}.toml", *words)
+
+
 def _start_garage(store: Store) -> None:
     """Three copies. Its nodes always encrypt, and its clients never."""
-
-    def garage(number: int, *words: str) -> str:
-        command = ["garage", "-c", f"{number}.toml", *words]
-        return patiently(
-            lambda: subprocess.run(
-                command, cwd=store.folder, check=True, capture_output=True, text=True
-            ).stdout.strip()
-        )
-
+    garage = partial(_run_garage, store)
     syncs = json.dumps(store.syncs)
     for number, port in enumerate(store.ports):
         machine = store.machine_of(port)
@@ -263,6 +270,38 @@ def program_of(name: str) -> str:
     return name.partition("-")[0]
 
 
+def with_tls(program: str) -> str:
+    """Return the name of a store's variant with TLS, or `program` if it has none."""
+    return f"{program}-tls" if f"{program}-tls" in LABELS else program
+
+
+def add_reader_key(name: str, store: Store) -> tuple[str, str]:
+    """Return a second access key, once it can read the bucket through each port."""
+    key = READER_KEY
+    match program_of(name):
+        case "ours":
+            node = store.servers[0]
+            created = json.loads(node.require("POST", "/v1/keys", {"name": "reader"}))
+            key = created["id"], created["secret"]
+            node.require("PUT", f"/v1/buckets/bench/keys/{key[0]}", {"right": "read"})
+        case "minio":
+            url = store.url.replace("//", f"//{':'.join(store.key)}@")
+            admin = partial(_run_tool, store, "mc", "--insecure", "admin", MC_HOST_bench=url)
+            admin("user", "add", "bench", *key)
+            admin("policy", "attach", "bench", "readonly", "--user", key[0])
+        case "garage":
+            garage = partial(_run_garage, store, 0)
+            garage("key", "import", "--yes", *key)
+            bucket_id = re.findall(r"\b[0-9a-f]{16,64}\b", garage("bucket", "list"))[0]
+            garage("bucket", "alias", bucket_id, "bench")
+            garage("bucket", "allow", "--read", "bench", "--key", key[0])
+        case _:
+            raise ValueError(f"{LABELS[name]} cannot get a second key.")
+    for port in store.ports:
+        patiently(partial(replace(store, ports=[port], key=key).ask, "GET", "first"))
+    return key
+
+
 def _ask_version(program: str) -> str:
     command = [program, "version" if program == "weed" else "--version"]
     output = subprocess.run(command, check=True, capture_output=True, text=True).stdout
@@ -297,15 +336,35 @@ def enter_namespace(names: Sequence[str], tools: Sequence[str] = CLIENT_TOOLS) -
         subprocess.run(["ip", "route", "replace", *route, "quickack", "1"], check=True)
 
 
+def imitate_network() -> None:
+    """Make the loopback of `enter_namespace` resemble a network with many client machines.
+
+    They would not share their ports, and would have smaller packets and send buffers.
+    """
+    assert INSIDE in os.environ, "These settings must not reach the machine's own network."
+    subprocess.run(["ip", "link", "set", "lo", "mtu", "9000"], check=True)
+    settings = {
+        "ip_local_port_range": "1024 65535",
+        "ip_local_reserved_ports": f"{PORTS.start}-{PORTS.stop + 1000}",
+        "tcp_max_tw_buckets": "0",
+        "tcp_wmem": "4096 16384 262144",
+    }
+    for setting, value in settings.items():
+        Path("/proc/sys/net/ipv4", setting).write_text(value)
+
+
 @contextmanager
-def running_store(name: str, size: int = 3, tree: Path = ROOT) -> Iterator[Store]:
-    """Yield a store with an empty bucket. `name` is in `LABELS`, and `tree` has our code."""
+def running_store(name: str, size: int = 3, tree: Path = ROOT, **of_ours: Any) -> Iterator[Store]:
+    """Yield a store with an empty bucket. `name` is in `LABELS`, and `tree` has our code.
+
+    `of_ours` has further arguments of `running_cluster`, which the other stores ignore.
+    """
     program = program_of(name)
     tls = name.endswith("-tls")
     with scratch_folder() as folder, ExitStack() as stack:
         if program == "ours":
             cluster = stack.enter_context(
-                running_cluster(size, s3=True, keys=True, tls=tls, tree=tree)
+                running_cluster(size, s3=True, keys=True, tls=tls, tree=tree, **of_ours)
             )
             assert cluster.access_key is not None
             store = Store(folder, cluster.s3_ports, tls, cluster.access_key, cluster.nodes)
