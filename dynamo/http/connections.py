@@ -162,24 +162,29 @@ class ConnectionTracker:
         return self._by_key.get(key_id, {})
 
     def enforce_key_limit(self, key_id: str, key_limit: int) -> bool:
-        """Close an idle connection if an access key is over its limit. Return False if none is
-        idle."""
+        """Close a connection if an access key is over its limit. Return False if all are in use.
+
+        Anonymous clients are strangers to each other, so a stalled one has to make room too.
+        """
         channels = self.list_by_key(key_id)
         if len(channels) <= key_limit:
             return True
         now = self._clock.seconds()
         if now < self._key_scan_at.get(key_id, now):
             return False
-        idle_channel = next(
-            (channel for channel in channels if channel.idle_since() is not None), None
-        )
-        if idle_channel is None:
-            self._key_scan_at[key_id] = now + SCAN_INTERVAL_S
-            return False
-        self.remove(idle_channel)
-        idle_channel.close_now()
-        self.idle_closed_count += 1
-        return True
+        for channel in channels:
+            if channel.idle_since() is not None:
+                self.remove(channel)
+                channel.close_now()
+                self.idle_closed_count += 1
+                return True
+            if key_id == ANONYMOUS_KEY and _is_stalled(channel, now):
+                self.assign_key(channel, "")
+                channel.evict()
+                self.evicted_count += 1
+                return True
+        self._key_scan_at[key_id] = now + SCAN_INTERVAL_S
+        return False
 
     def free_memory(self, size: int) -> None:
         """Disconnect stalled clients to free `size` bytes."""
@@ -219,10 +224,14 @@ class ConnectionTracker:
         freed_bytes = evicted_count = 0
         while self._stalled and freed_bytes < size and evicted_count < EVICTIONS_MAX:
             channel = self._stalled.popleft()
-            since = channel.stalled_since() if channel in self.open else None
-            if since is not None and since <= cutoff and not channel.is_client_ahead():
+            if channel in self.open and _is_stalled(channel, now):
                 freed_bytes += channel.charged_bytes + (LARGE_READ if channel.is_busy else 0)
                 evicted_count += 1
                 channel.evict()
         self.evicted_count += evicted_count
         return evicted_count > 0
+
+
+def _is_stalled(channel: Connection, now: float) -> bool:
+    since = channel.stalled_since()
+    return since is not None and since <= now - STALLED_S and not channel.is_client_ahead()

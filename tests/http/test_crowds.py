@@ -16,7 +16,7 @@ from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.send_turns import TURN_BYTES, TURNS_PER_ITERATION
 from dynamo.http.site import ApiRoutes, site
 from dynamo.runtime.memory_budget import MemoryBudget
-from dynamo.timeouts import QUEUE_S
+from dynamo.timeouts import IDLE_S, QUEUE_S
 from tests.support.http import Client, Clock, request_bytes
 
 MIB = 1 << 20
@@ -86,7 +86,7 @@ class Node:
             self.send("busy.right")
         self.started.clear()
 
-    @app.route("/now", methods=["GET", "DELETE"])
+    @app.route("/now", methods=["GET", "DELETE", "POST"])
     def now(self, request):
         return b"now"
 
@@ -159,6 +159,23 @@ def test_anonymous_clients_leave_connections_for_keys():
         node.clock.advance(1)
     assert statuses_of(crowd) == [503] * 14
     assert statuses_of([node.send("light.right")]) == [200]
+
+
+def test_a_form_is_not_refused_as_anonymous():
+    node = Node(connections=20)
+    assert 503 in statuses_of([node.send("", "/slow") for _ in range(17)])
+    assert statuses_of([node.send("", method="POST")]) == [200]
+
+
+def test_stalled_anonymous_downloads_make_room_for_other_visitors():
+    node = Node(connections=20)
+    crowd = [Client(node.site) for _ in range(16)]
+    for client in crowd:
+        client.wire.always_full = True
+        node.send("", "/download", client=client)
+    node.clock.advance(IDLE_S - 1)
+    assert statuses_of([node.send("")]) == [200]
+    assert [client.wire.aborted for client in crowd] == [True] + [False] * 15
 
 
 @pytest.mark.parametrize(

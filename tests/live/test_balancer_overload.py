@@ -28,6 +28,8 @@ class StallingHandler(BaseHTTPRequestHandler):
     """Stalls before the part of the response that the header `Stall` names."""
 
     def do_GET(self):
+        if self.path == "/b/k":
+            self.server.backlog_marks.append(self.headers["X-Backlog"])
         if self.path == "/b/crash":
             return
         if self.path == "/b/freeze":
@@ -53,6 +55,7 @@ class StallingServer(ThreadingHTTPServer):
         context.load_cert_chain(balancer.folder / "balancer.pem")
         self.socket = context.wrap_socket(self.socket, True, do_handshake_on_connect=False)
         self.balancer = balancer
+        self.backlog_marks = []
         self.stalled = Semaphore(0)
         self.released = Event()
         self._stack = stack
@@ -111,6 +114,31 @@ async def test_waiting_requests_are_limited_only_in_a_lasting_overload(
     server.released.set()
     assert {each.read() for each in downloads + [each.getresponse() for each in waiting]} == {b"x"}
     assert server.send(port).getresponse().status == 200
+
+
+@pytest.mark.parametrize("port", [REST, S3])
+@pytest_twisted.ensureDeferred
+async def test_only_waiting_requests_near_maxconn_are_an_overload(server, monkeypatch, port):
+    monkeypatch.setattr(StallingHandler, "protocol_version", "HTTP/1.1")
+    address = f"127.0.0.1:{server.server_port}"
+    config = haproxy.render_config(Upstreams([Upstream("n1", address, address)], "localhost"))
+    await server.balancer.start(config.replace("DYNAMO_MAXCONN 9000", "DYNAMO_MAXCONN 25"))
+    idle = []
+    for _ in range(22):
+        idle.append(server.send(port))
+        response = idle[-1].getresponse()
+        assert response.read() == b"x"
+    assert (response.headers["Connection"], set(server.backlog_marks)) == ("close", {None})
+    for connection in idle:
+        connection.close()
+
+    waiting = [server.send(port, stall="headers") for _ in range(22)]
+    assert server.backlog_marks[-2:] == [None, "full"]
+    response = server.send(port).getresponse()
+    assert (response.status, response.headers["Retry-After"]) == (503, "1")
+    assert server.send(REST, "/v1/cluster").getresponse().status == 200
+    server.released.set()
+    assert {each.getresponse().read() for each in waiting} == {b"x"}
 
 
 @pytest.mark.parametrize(("fault", "status"), [("crash", 502), ("down", 503), ("freeze", 504)])

@@ -28,7 +28,7 @@ class KeyLimits:
     def charge(self, request: Request, client: Principal) -> None:
         """Charge a request's connection to its client. Raise `Overloaded` if that has too much."""
         _assign(request, client)
-        if client.kind in ("key", "nobody"):
+        if client.kind in ("key", "nobody") and not _is_exempt(request):
             connections = request.site.connections
             limit = int(connections.limit * self.share)
             if not connections.enforce_key_limit(request.channel.key_id, limit):
@@ -49,7 +49,7 @@ class KeyLimits:
             except DynamoError:
                 client = NOBODY
             _assign(request, client)
-        if request.channel.charged_bytes and request.channel.key_id != ADMIN_KEY:
+        if request.channel.charged_bytes and not _is_exempt(request):
             self._enforce_memory(request)
 
     def _enforce_memory(self, request: Request) -> None:
@@ -66,6 +66,13 @@ class KeyLimits:
 def _assign(request: Request, client: Principal) -> None:
     key = client.key_id or (ADMIN_KEY if client.kind == "admin" else ANONYMOUS_KEY)
     request.site.connections.assign_key(request.channel, key)
+
+
+def _is_exempt(request: Request) -> bool:
+    if request.channel.key_id != ANONYMOUS_KEY:
+        return bool(request.channel.key_id == ADMIN_KEY)
+    # A form has its credentials in the body. Anonymous probes precede a login.
+    return request.method == b"POST" or request.description.needs in ("identity", "metrics")
 
 
 def _refuse(request: Request, resource: str) -> NoReturn:

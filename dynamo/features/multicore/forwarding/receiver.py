@@ -77,6 +77,9 @@ class ForwardedChannel:
     def idle_since(self) -> None:
         """Return None, because the connection is in use."""
 
+    def stalled_since(self) -> None:
+        """Return None, because only the forwarding process can disconnect the client."""
+
     def has_client_left(self, age_s: float = FRESH_S) -> bool:
         """Check for a client disconnect, since either process may have stalled."""
         if self._socket is None or self.site.reactor.seconds() - self._message.silent_at < age_s:

@@ -133,7 +133,7 @@ if { sc1_tracked } is_full is_behind { var(proc.overloaded) -m bool }
 """
 
 _S3_CONNECTIONS = """
-    http-request set-var(txn.load) fe_conn(dynamo_s3),add(txn.load)"""
+    http-request set-var(txn.open) fe_conn(dynamo_s3),add(txn.open)"""
 
 _DIVERT = """
     use_backend %(backend)s_overflow if { sc1_tracked } has_sent_many has_sent_enough"""
@@ -216,17 +216,6 @@ _FRONTEND = """\
     http-after-response set-header Access-Control-Allow-Origin %%[var(txn.origin)] \
 if { var(txn.origin) -m found } { status 502:504 }
 
-    # Beyond maxconn, clients would wait unseen in the kernel. Near it, close idle connections and
-    # tell the nodes to shorten their queues. If that does not help, refuse the excess.
-    http-request set-var(txn.load) fe_conn(dynamo)%(s3_connections)s
-    http-request set-var(txn.load) var(txn.load),mul(100),div(proc.maxconn)
-    acl is_near_limit var(txn.load) -m int ge 85
-    acl is_at_limit var(txn.load) -m int ge 95
-    http-after-response set-header Connection close if is_near_limit
-    http-request del-header X-Backlog
-    http-request set-header X-Backlog full if is_near_limit
-    http-request return status 503 %(refusal)s if is_at_limit !is_exempt
-
     # Buffer a body of up to 64 KiB, and stream larger ones.
     acl is_large req.hdr_val(Content-Length) gt 65536
     acl is_large req.body_len gt 65536
@@ -248,7 +237,18 @@ if { method PUT POST }
 not frozen.
     acl is_crowded var(txn.waiting) -m int gt %(unqueued)s
     acl is_behind var(txn.waiting),sub(txn.recent) -m int gt 0
-    http-request set-var(txn.backlog) bool(true) if is_crowded is_behind !is_exempt"""
+    http-request set-var(txn.backlog) bool(true) if is_crowded is_behind !is_exempt
+
+    # Beyond maxconn, clients would wait unseen in the kernel. Near it, keep no connection alive.
+    http-request set-var(txn.open) fe_conn(dynamo)%(s3_connections)s
+    http-after-response set-header Connection close \
+if { var(txn.open),mul(100),div(proc.maxconn) -m int ge 85 }
+    # If waiting requests take most connections, tell the nodes, and then refuse the excess.
+    http-request set-var(txn.load) \
+be_conn(%(backend)s_once),add(txn.waiting),mul(100),div(proc.maxconn)
+    http-request del-header X-Backlog
+    http-request set-header X-Backlog full if { var(txn.load) -m int ge 85 }
+    http-request return status 503 %(refusal)s if { var(txn.load) -m int ge 92 } !is_exempt"""
 
 _REST = """
 frontend dynamo

@@ -71,6 +71,7 @@ _RESOLVER = "\n    resolver %s valid=5s;"
 _HEAD = """\
 # nginx in front of a cluster. `dynamo connect nginx` prints this file for your nodes.
 # Save it as /etc/nginx/conf.d/dynamo.conf. docs/guides/load-balancers.md explains the settings.
+# Each request takes two worker_connections, which only nginx.conf can set. Raise them to 20000.
 
 # Retrying a write is safe only with an idempotency key. Add one if the client has sent none.
 map "$http_idempotency_key$http_amz_sdk_invocation_id" $dynamo_idempotency_key {
