@@ -7,6 +7,7 @@ either, where it would cause hedges and timeouts, so `AdmissionLimit` bounds the
 
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Collection
+from functools import partial
 from itertools import islice, takewhile
 
 from twisted.internet.interfaces import IReactorTime
@@ -112,11 +113,17 @@ class AdmissionQueue:
             self._returnable[request] = None
         self.waiting[request] = key, start
         self._turns.add(key, request)
+        request.on_abandoned = partial(self._count_abandonment, key, request.queued_at)
         if backlog_mode == "full" or len(self.waiting) > self._length_max:
             is_long = len(self._turns.items_of(key)) * len(self._turns) >= len(self.waiting)
             if is_long:  # A key with less than the average is not to blame.
                 self._begin_overload(key, request.queued_at)
         self._ensure_turn()
+
+    def _count_abandonment(self, key: str, queued_at: float) -> None:
+        now = self._clock.seconds()
+        if key in self._turns and self._meters[key].count_abandonment(now, now - queued_at):
+            self._begin_overload(key, now)
 
     def _begin_overload(self, key: str, now: float) -> None:
         self._overloaded_until.setdefault(key, now + OVERLOAD_S)
@@ -172,8 +179,7 @@ class AdmissionQueue:
             key = self._turns.next_key()
             requests = self._turns.items_of(key)
             request = next(reversed(requests) if key in self._overloaded_until else iter(requests))
-            if self._meters[key].count_turn(now, request.queued_at, request.left_at):
-                self._begin_overload(key, now)
+            self._meters[key].count_turn(now - request.queued_at)
             start = self._remove(request)
             # After a half-close, a read is still served, and the router rejects a write.
             if not (request.is_disconnected or request.finished):

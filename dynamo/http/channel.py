@@ -145,7 +145,7 @@ class Channel(ResponseChannel):
     def readConnectionLost(self) -> None:
         """Handle a half-close by the client, which may still read the response."""
         self._end_of_input = True
-        self._record_client_left()
+        self._report_abandonment()
         if self._state in BETWEEN_REQUESTS and not self.is_next_request_due:
             self._start_next_request()
         elif self._state in RECEIVING:
@@ -164,16 +164,19 @@ class Channel(ResponseChannel):
         self.unsent = 0
         self._release_buffers()
         self._deadline.stop()
-        self._record_client_left()
+        self._report_abandonment()
         request, self._request = self._request, None
         if request is not None:
             request.connectionLost(reason)
         self.cancel_write_waiter()
         self.site.connections.remove(self)
 
-    def _record_client_left(self) -> None:
-        if self._request is not None:
-            self._request.left_at = min(self._request.left_at, self.site.reactor.seconds())
+    def _report_abandonment(self) -> None:
+        request = self._request
+        if request is not None and (on_abandoned := request.on_abandoned) is not None:
+            request.on_abandoned = None
+            if not (request.startedWriting or request.is_long_poll):
+                on_abandoned()
 
     def on_blocked_changed(self) -> None:
         """Update timeouts and flow control when the client stops or resumes reading."""

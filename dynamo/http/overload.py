@@ -29,19 +29,27 @@ SAMPLE_SIZE = 200
 class AbandonmentMeter:
     """Detects that requests get their turn just as their clients give up, which wastes all work.
 
-    Only a client that has left within `SHORT_WAIT_S` before its turn counts, and that must go on
-    for longer. One application that is killed, or that has a much shorter timeout, thus causes no
-    refusals for others with the same key.
+    Only a client that leaves shortly before or after its turn counts, and that must go on for
+    `SHORT_WAIT_S`. An application that is killed, or that has a much shorter timeout, thus causes
+    no refusals for others with the same key. Nor does one that half-closes after each request.
     """
 
+    _wait_s: float = inf
     _share: float = 0.0
     _excessive_since: float = inf
 
-    def count_turn(self, now: float, queued_at: float, left_at: float) -> bool:
-        """Count a request whose turn has come. Return True for an overload."""
-        # A client that half-closes right after its request has not given up.
-        is_abandoned = 0 <= now - left_at < min(SHORT_WAIT_S, left_at - queued_at)
-        self._share += (is_abandoned - self._share) / SAMPLE_SIZE
-        is_excessive = self._share > ABANDONED_SHARE
-        self._excessive_since = min(self._excessive_since, now) if is_excessive else inf
-        return is_abandoned and now - self._excessive_since >= SHORT_WAIT_S
+    def count_turn(self, wait_s: float) -> None:
+        """Count a request whose turn has come after `wait_s`."""
+        self._wait_s = wait_s
+        self._share -= self._share / SAMPLE_SIZE
+        if self._share <= ABANDONED_SHARE:
+            self._excessive_since = inf
+
+    def count_abandonment(self, now: float, age_s: float) -> bool:
+        """Count a client that has left `age_s` after its request. Return True for an overload."""
+        if age_s <= max(self._wait_s - SHORT_WAIT_S, self._wait_s / 2):
+            return False
+        self._share += 1 / SAMPLE_SIZE
+        if self._share > ABANDONED_SHARE:
+            self._excessive_since = min(self._excessive_since, now)
+        return now - self._excessive_since >= SHORT_WAIT_S

@@ -11,9 +11,8 @@ Exceptions go to `dynamo.http.error_handlers`. If the response has already begun
 aborted so that the client detects truncation. A client disconnect cancels the handler.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cached_property
-from math import inf
 from typing import Any, Literal
 
 import msgspec
@@ -139,8 +138,8 @@ class Request(WebRequest):
     is_disconnected: bool = False
     """True if the connection was lost before the response was complete."""
 
-    left_at: float = inf
-    """When the client has closed or half-closed its connection."""
+    on_abandoned: Callable[[], None] | None = None
+    """Called if the client closes or half-closes its connection before the response begins."""
 
     route: str = ""
     """The rule that matched the path, such as `/v1/buckets/<bucket>`, for metrics."""

@@ -24,24 +24,27 @@ class Waiter:
     method = b"GET"
     path = b"/"
     extra_headers = ()
-    finished = startedWriting = is_shed = False
+    finished = startedWriting = is_shed = is_disconnected = False
     is_long_poll = False
     body = BufferedBody(b"")
 
     def __init__(self, server):
         self.server = server
         self.queued_at = server.clock.now
-        self.left_at = self.queued_at + server.client_timeout_s
+        if server.client_timeout_s < inf:
+            server.clock.callLater(server.client_timeout_s, self.leave)
 
-    @property
-    def is_disconnected(self):
-        return self.server.clock.now > self.left_at
+    def leave(self):
+        if not self.finished:
+            self.is_disconnected = True
+            self.on_abandoned()
 
     def header(self, name):
         return None
 
     def respond_with_error(self, error, status):
         assert status == 503
+        self.finished = True
         self.server.waits_of_refused.append(self.server.clock.now - self.queued_at)
         self.server.after_response()
 
@@ -68,6 +71,7 @@ class Server:
     def serve(self, request):
         self.waits.append(self.clock.now - request.queued_at)
         self.clock.now += 1 / CAPACITY
+        request.finished = True
         self.after_response()
 
     def offer(self, rate, seconds):
@@ -158,7 +162,7 @@ def test_another_application_with_the_same_key_causes_no_refusals(is_killed):
     for number in range(20 * CAPACITY):
         request = server.send()
         if number % 2:
-            request.left_at = 5 if is_killed else 0.3
+            server.clock.callLater(5 if is_killed else 0.3, request.leave)
     server.offer(0, 20)
     assert not server.queue.waiting
     assert server.queue.refused_count == 0

@@ -214,6 +214,22 @@ def test_refused_requests_are_not_audited():
     assert node.audited == [False, True]
 
 
+@pytest.mark.parametrize("leave", [Client.half_close, Client.vanish])
+def test_clients_that_give_up_start_refusals_for_their_key_alone(leave):
+    node = Node()
+    node.make_busy()
+    crowd = [node.send("busy.right", "/slow") for _ in range(400)]
+    light = [node.send("light.right", "/slow") for _ in range(400)]
+    for step in range(3):
+        node.clock.rightNow += 1
+        node.iterate()
+        assert not statuses_of(crowd[-1:])
+        for client in crowd[10 * step :][:10] if step else ():
+            leave(client)
+    node.clock.pump([0.1, 0.1])
+    assert statuses_of(crowd[-1:] + light) == [503]
+
+
 def count_turns(clients):
     return sum(len(client.wire.value()) // TURN_BYTES for client in clients)
 
