@@ -223,11 +223,12 @@ def test_clients_that_give_up_start_refusals_for_their_key_alone(leave):
     for step in range(3):
         node.clock.rightNow += 1
         node.iterate()
-        assert not statuses_of(crowd[-1:])
+        assert not statuses_of(crowd[30:])
         for client in crowd[10 * step :][:10] if step else ():
             leave(client)
     node.clock.pump([0.1, 0.1])
-    assert statuses_of(crowd[-1:] + light) == [503]
+    assert set(statuses_of(crowd[30:])) == {503}
+    assert not statuses_of(light)
 
 
 def count_turns(clients):
