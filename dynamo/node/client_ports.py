@@ -64,14 +64,7 @@ def build_client_ports(
         if access.gate is not None:
             site.charge_to_key = access.gate.limits.charge_early
     if listen.s3 is not None and s3 is not None:
-        from dynamo.features.s3.access.cors import S3RefusalCors  # Slow to import.
-
-        s3_site = make_site([s3], s3_guard, inherited_access, describe_error)
-        host_names = site_hosts(kernel).names
-        s3_site.refusal_cors = S3RefusalCors(kernel.storage.buckets, host_names)
-        if access.gate is not None:
-            s3_site.charge_to_key = partial(access.gate.limits.charge_early, s3_hosts=host_names)
-        sites.append((listen.s3, s3_site))
+        sites.append((listen.s3, _build_s3_site(kernel, access, s3, s3_guard, inherited_access)))
     for _, site in sites:
         site.trusted_proxies = TrustedProxies(trusted_proxies)
 
@@ -86,6 +79,19 @@ def build_client_ports(
         )
 
     return ClientPorts(reactor, sites, make_factory)
+
+
+def _build_s3_site(
+    kernel: Kernel, access: AccessControl, s3: ApiRoutes, guard: Guard, gate: Gate | None
+) -> Site:
+    from dynamo.features.s3.access.cors import S3RefusalCors  # Slow to import.
+
+    site = kernel.limits.build_client_site([s3], guard, gate, describe_error)
+    host_names = site_hosts(kernel).names
+    site.refusal_cors = S3RefusalCors(kernel.storage.buckets, host_names)
+    if access.gate is not None:
+        site.charge_to_key = partial(access.gate.limits.charge_early, s3_hosts=host_names)
+    return site
 
 
 def _build_guards(kernel: Kernel, access: AccessControl) -> tuple[Guard, Guard]:
