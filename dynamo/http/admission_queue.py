@@ -9,6 +9,7 @@ from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Collection
 from functools import partial
 from itertools import islice, takewhile
+from math import inf
 
 from twisted.internet.interfaces import IReactorTime
 
@@ -67,6 +68,8 @@ class AdmissionQueue:
         self._is_scheduled = False
         self.limit = AdmissionLimit(running, congestion_s, since_pause_s)
         self._direct_count = 0
+        self._newest_started_at = -inf
+        """The latest arrival among the requests that have started."""
         self.waiting: OrderedDict[Request, tuple[str, StartRequest]] = OrderedDict()
         self._turns = KeyTurns[Request]()
         self._returnable: OrderedDict[Request, None] = OrderedDict()
@@ -105,24 +108,32 @@ class AdmissionQueue:
     def add(self, request: Request, key: str, start: StartRequest) -> None:
         """Call `start(request)` in a turn of the access key `key`, or refuse the request."""
         backlog_mode = request.header(b"x-backlog")
+        wait_s = self._find_wait_s(key, request.queued_at)
+        # Anybody can send this header, so it must affect only its own request.
+        if backlog_mode == "full" and wait_s > SHORT_WAIT_S:
+            self._refuse(request)
+            return
+        if len(self.waiting) >= self._length_max and wait_s > SHORT_WAIT_S:
+            self._refuse(request, "connection table")
+            return
         if backlog_mode == "return":
-            oldest = next(iter(self._turns.items_of(key)), request)
-            if request.queued_at - oldest.queued_at > SHORT_QUEUE_S:
+            if wait_s > SHORT_QUEUE_S:
                 _return_to_balancer(request)
                 return
             self._returnable[request] = None
         self.waiting[request] = key, start
         self._turns.add(key, request)
         request.on_abandoned = partial(self._count_abandonment, key, request.queued_at)
-        if backlog_mode == "full" or len(self.waiting) > self._length_max:
-            is_long = len(self._turns.items_of(key)) * len(self._turns) >= len(self.waiting)
-            if is_long:  # A key with less than the average is not to blame.
-                self._begin_overload(key, request.queued_at)
         self._ensure_turn()
+
+    def _find_wait_s(self, key: str, now: float) -> float:
+        oldest = next(iter(self._turns.items_of(key)), None)
+        return 0.0 if oldest is None else now - oldest.queued_at
 
     def _count_abandonment(self, key: str, queued_at: float) -> None:
         now = self._clock.seconds()
-        if key in self._turns and self._meters[key].count_abandonment(now, now - queued_at):
+        wait_s = self._find_wait_s(key, now)
+        if key in self._turns and self._meters[key].count_abandonment(now, now - queued_at, wait_s):
             self._begin_overload(key, now)
 
     def _begin_overload(self, key: str, now: float) -> None:
@@ -179,10 +190,12 @@ class AdmissionQueue:
             key = self._turns.next_key()
             requests = self._turns.items_of(key)
             request = next(reversed(requests) if key in self._overloaded_until else iter(requests))
-            self._meters[key].count_turn(now - request.queued_at)
+            self._meters[key].count_turn()
             start = self._remove(request)
             # After a half-close, a read is still served, and the router rejects a write.
             if not (request.is_disconnected or request.finished):
+                request.is_overtaken = request.queued_at < self._newest_started_at
+                self._newest_started_at = max(self._newest_started_at, request.queued_at)
                 self.limit.add(request, now)
                 start(request)
                 return
@@ -196,11 +209,11 @@ class AdmissionQueue:
             self._overloaded_until.pop(key, None)
         return start
 
-    def _refuse(self, request: Request) -> None:
+    def _refuse(self, request: Request, resource: str = "request queue") -> None:
         self.refused_count += 1
         # A balancer retries 503 on other nodes, each time closing a connection, so it may opt out.
         wants_429 = request.header(b"x-overload-status") == "429"
-        reject_overloaded(request, "request queue", 429 if wants_429 else 503)
+        reject_overloaded(request, resource, 429 if wants_429 else 503)
 
 
 def _return_to_balancer(request: Request) -> None:

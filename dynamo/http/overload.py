@@ -1,8 +1,9 @@
 """Decides when the queue of an access key is overloaded.
 
 A long queue is no reason to refuse. It may be a burst, or many clients that each wait for their
-response. It is an overload once it does harm: clients give up, a request has waited for `QUEUE_S`,
-or connections run out. The newest request then starts first, and old ones are refused.
+response. It is an overload once it does harm: clients give up, or a request has waited for
+`QUEUE_S`. The newest request then starts first, and old ones are refused. If connections run out,
+only the requests that do not fit are refused.
 """
 
 from math import inf
@@ -17,7 +18,7 @@ OVERLOAD_S = 60.0
 """An overload ends with an empty queue, or after this time. Otherwise a fixed number of clients
 could sustain it with their retries."""
 
-CONNECTIONS_SHARE = 0.75
+CONNECTIONS_SHARE = 0.95
 """Connections run out when this share of them waits."""
 
 ABANDONED_SHARE = 0.02
@@ -34,20 +35,21 @@ class AbandonmentMeter:
     no refusals for others with the same key. Nor does one that half-closes after each request.
     """
 
-    _wait_s: float = inf
     _share: float = 0.0
     _excessive_since: float = inf
 
-    def count_turn(self, wait_s: float) -> None:
-        """Count a request whose turn has come after `wait_s`."""
-        self._wait_s = wait_s
+    def count_turn(self) -> None:
         self._share -= self._share / SAMPLE_SIZE
         if self._share <= ABANDONED_SHARE:
             self._excessive_since = inf
 
-    def count_abandonment(self, now: float, age_s: float) -> bool:
-        """Count a client that has left `age_s` after its request. Return True for an overload."""
-        if age_s <= max(self._wait_s - SHORT_WAIT_S, self._wait_s / 2):
+    def count_abandonment(self, now: float, age_s: float, wait_s: float) -> bool:
+        """Count a client that has left `age_s` after its request. Return True for an overload.
+
+        `wait_s` is the age of the oldest request in the queue.
+        """
+        is_near_turn = -SHORT_WAIT_S < age_s - wait_s < 2 * SHORT_WAIT_S
+        if age_s < SHORT_WAIT_S or not is_near_turn:
             return False
         self._share += 1 / SAMPLE_SIZE
         if self._share > ABANDONED_SHARE:

@@ -180,6 +180,9 @@ class Request(WebRequest):
     is_shed: bool = False
     """True if the node has dropped the request under load, before it had any effect."""
 
+    is_overtaken: bool = False
+    """True if a later request has left the queue first. That may be its client's next write."""
+
     _turn_bytes = 0
     """The bytes sent in the current turn (`dynamo.http.send_turns`)."""
 
@@ -257,7 +260,9 @@ class Request(WebRequest):
         """
         if self.access.is_provisional:
             self.access.confirm()
-        return self.is_disconnected or self.channel.has_client_left(age_s)
+        return self.is_disconnected or self.channel.has_client_left(
+            0 if self.is_overtaken else age_s
+        )
 
     def record_deletion(self, bucket: str, key: str, version_id: str = "") -> DeletionAudit:
         """Return a context manager that records a file deletion for the audit log."""

@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.http.admission_limit import LIMIT_MIN, STARVED_LIMIT_MIN, STARVED_S
 from dynamo.http.admission_queue import DIRECT_MAX, AdmissionQueue
-from dynamo.http.overload import OVERLOAD_S
+from dynamo.http.overload import OVERLOAD_S, AbandonmentMeter
 from dynamo.http.request_body import BufferedBody
 from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.site import ApiRoutes, site
@@ -123,10 +123,10 @@ def test_a_thousand_clients_in_a_closed_loop_are_served():
     assert len(server.offer(500, 2) + server.offer(0, 100)) == 3000
 
 
-@pytest.mark.parametrize(("client_timeout_s", "connections"), [(2, 10**4), (inf, 1000)])
+@pytest.mark.parametrize("client_timeout_s", [1, 2])
 @pytest.mark.parametrize("factor", [1.5, 2, 5])
-def test_sustained_overload_is_refused_and_leaves_no_backlog(factor, client_timeout_s, connections):
-    server = Server(client_timeout_s, connections=connections)
+def test_sustained_overload_is_refused_and_leaves_no_backlog(factor, client_timeout_s):
+    server = Server(client_timeout_s)
     server.offer(factor * CAPACITY, 35)
     waits = server.offer(factor * CAPACITY, 5)
     assert len(waits) > 0.95 * 5 * CAPACITY
@@ -180,15 +180,35 @@ def test_the_retries_of_a_closed_loop_do_not_sustain_an_overload():
     assert len(server.queue.waiting) > CAPACITY
 
 
-def test_only_the_key_that_takes_the_connections_is_refused():
+def test_only_the_excess_of_the_key_that_takes_the_connections_is_refused():
     server = Server(connections=1000)
-    light_requests = [server.send("light") for _ in range(100)]
-    for _ in range(700):
+    for _ in range(1000):
         server.send("busy")
-    light_requests.append(server.send("light"))
-    server.offer(0, 10)
-    assert server.queue.refused_count > 600
-    assert not any(request.is_shed for request in light_requests)
+    server.offer(0, 0.6)
+    assert [server.send(key).is_shed for key in ("busy", "light")] == [True, False]
+    server.offer(0, 30)
+    assert (server.queue.refused_count, len(server.queue.waiting)) == (1, 0)
+
+
+def test_the_mark_of_a_full_balancer_affects_only_its_own_request():
+    server = Server()
+    server.offer(500, 1)
+    marked = [NginxWaiter(server), NginxWaiter(server)]
+    for request, key in zip(marked, ("", "light"), strict=True):
+        request.tier = "full"
+        server.queue.add(request, key, server.serve)
+    server.offer(0, 30)
+    assert ([request.is_shed for request in marked], server.queue.refused_count) == (
+        [True, False],
+        1,
+    )
+
+
+@pytest.mark.parametrize(("wait_s", "age_s"), [(0.02, 0.02), (1, 3), (3, 1)])
+def test_only_clients_that_leave_near_their_turn_have_given_up(wait_s, age_s):
+    meter = AbandonmentMeter()
+    assert not any(meter.count_abandonment(now, age_s, wait_s) for now in range(100))
+    assert any(meter.count_abandonment(now, wait_s + 0.5, wait_s) for now in range(100))
 
 
 @pytest.mark.parametrize("is_long_poll", [False, True])

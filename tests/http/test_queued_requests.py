@@ -132,6 +132,25 @@ def test_a_read_ends_when_its_client_has_left(node, connection, is_running, even
     assert node.events == events
 
 
+@pytest.mark.needs("linux")
+@pytest.mark.parametrize(("has_turns", "events"), [(False, ["old", "new"]), (True, ["new"])])
+def test_an_abandoned_write_never_starts_after_a_later_request(node, connection, has_turns, events):
+    def charge_to_key(request):
+        request.channel.key_id = "other" if has_turns and request.path == b"/new" else "busy"
+
+    node.site.charge_to_key = charge_to_key
+    node.send("GET", "/slow")
+    client, receive = connection
+    client.sendall(request_bytes("DELETE", "/old"))
+    receive()
+    client.shutdown(socket.SHUT_WR)
+    receive()
+    node.run(0.1)
+    node.send("PUT", "/new")
+    node.admit()
+    assert node.events == events
+
+
 def test_a_client_that_has_only_half_closed_gets_its_response(node, connection):
     client, receive = connection
     client.sendall(request_bytes("GET", "/file"))
