@@ -28,7 +28,7 @@ SHORT_QUEUE_S = 2.0
 
 # A load balancer.
 
-BURST_S = 6.0
+BALANCER_BURST_S = 6.0
 """Requests outpace responses. After this, a backlog of `REQUEST_S` in HAProxy is an overload."""
 
 BALANCER_CONNECT_S = 2.0

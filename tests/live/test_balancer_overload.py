@@ -92,7 +92,7 @@ async def test_waiting_requests_are_limited_only_in_a_lasting_overload(
 ):
     monkeypatch.setattr(haproxy, "WAITING_PER_NODE", LIMIT)
     monkeypatch.setattr(haproxy, "REQUEST_S", 0)
-    monkeypatch.setattr(haproxy, "BURST_S", burst_s)
+    monkeypatch.setattr(haproxy, "BALANCER_BURST_S", burst_s)
     address = f"127.0.0.1:{server.server_port}"
     await server.balancer.start(
         haproxy.render_config(Upstreams([Upstream("n1", address, address)], "localhost"))

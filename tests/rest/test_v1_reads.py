@@ -257,6 +257,9 @@ def test_a_stream_that_fails_after_its_first_byte_breaks_the_connection(
     cluster.nodes["n1"].rot(version.chunks[-1])
     client.send(request_bytes("GET", K))
     assert client.wire.value().startswith(b"HTTP/1.1 200 OK")
+    for _ in version.chunks:  # A long download takes turns.
+        client.channel.site.reactor.advance(0)
+        cluster.work()
     assert read_responses(client.wire.value()) == []
     assert client.wire.aborted
     assert calls.streams_closed == 1

@@ -7,7 +7,7 @@ from dynamo.features.s3.commands.balancers.routes import (
     SLOW_ROUTES,
 )
 from dynamo.features.s3.commands.balancers.upstreams import CA_FILE, Upstreams, find_host_name
-from dynamo.timeouts import BURST_S, REQUEST_S, SHORT_QUEUE_S
+from dynamo.timeouts import BALANCER_BURST_S, REQUEST_S, SHORT_QUEUE_S
 
 WAITING_PER_NODE = 32
 """A burst opens this many TLS connections to a node, and as many for its overflow."""
@@ -57,7 +57,7 @@ def _render_shared_sections(
         "unqueued": str(UNQUEUED_PER_NODE * len(addresses)),
         "per_node": str(WAITING_PER_NODE),
         "connections": str(WAITING_PER_NODE * len(addresses)),
-        "burst": f"{BURST_S:.0f}",
+        "burst": f"{BALANCER_BURST_S:.0f}",
         "windows": f"{REQUEST_S / SHORT_QUEUE_S:.0f}",
     }
     return {
