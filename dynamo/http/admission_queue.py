@@ -109,12 +109,12 @@ class AdmissionQueue:
         """Call `start(request)` in a turn of the access key `key`, or refuse the request."""
         backlog_mode = request.header(b"x-backlog")
         wait_s = self._find_wait_s(key, request.queued_at)
-        # Anybody can send this header, so it must affect only its own request.
-        if backlog_mode == "full" and wait_s > SHORT_WAIT_S:
-            self._refuse(request)
-            return
-        if len(self.waiting) >= self._length_max and wait_s > SHORT_WAIT_S:
-            self._refuse(request, "connection table")
+        is_full = len(self.waiting) >= self._length_max
+        if (is_full or backlog_mode == "full") and wait_s > SHORT_WAIT_S:
+            # Anybody can send the header, so it affects others only if they are far behind anyway.
+            if wait_s > REQUEST_S:
+                self._begin_overload(key, request.queued_at)
+            self._refuse(request, "connection table" if is_full else "request queue")
             return
         if backlog_mode == "return":
             if wait_s > SHORT_QUEUE_S:

@@ -1,9 +1,9 @@
 """Decides when the queue of an access key is overloaded.
 
 A long queue is no reason to refuse. It may be a burst, or many clients that each wait for their
-response. It is an overload once it does harm: clients give up, or a request has waited for
-`QUEUE_S`. The newest request then starts first, and old ones are refused. If connections run out,
-only the requests that do not fit are refused.
+response. It is an overload once it does harm: clients give up, a request has waited for `QUEUE_S`,
+or connections run out while one has waited for `REQUEST_S`. The newest request then starts first,
+and old ones are refused. A shorter queue without connections refuses only what does not fit.
 """
 
 from math import inf

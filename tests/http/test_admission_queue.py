@@ -190,7 +190,13 @@ def test_only_the_excess_of_the_key_that_takes_the_connections_is_refused():
     assert (server.queue.refused_count, len(server.queue.waiting)) == (1, 0)
 
 
-def test_the_mark_of_a_full_balancer_affects_only_its_own_request():
+def test_a_long_queue_without_connections_is_shortened():
+    server = Server(connections=1000)
+    server.offer(2 * CAPACITY, 25)
+    assert max(server.offer(2 * CAPACITY, 5)) < 1
+
+
+def test_in_a_short_queue_the_mark_of_a_full_balancer_affects_only_its_own_request():
     server = Server()
     server.offer(500, 1)
     marked = [NginxWaiter(server), NginxWaiter(server)]
