@@ -118,7 +118,7 @@ class Router:
         key = request.channel.key_id
         if is_guest or site.budget.is_full:
             return key == ADMIN_KEY and self._is_brief(request)
-        # The uploads of other keys have taken the room.
+        # The uploads of other keys use the memory for uploads.
         return bool(key) and len(site.connections.list_by_key(key)) <= RESERVED_UPLOADS
 
     def _is_brief(self, request: Request) -> bool:
