@@ -9,7 +9,6 @@ from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Collection
 from functools import partial
 from itertools import islice, takewhile
-from math import inf
 
 from twisted.internet.interfaces import IReactorTime
 
@@ -36,6 +35,9 @@ TURN_REFUSALS_MAX = 256
 
 RECHECK_INTERVAL_S = 0.025
 """The pause at the concurrency limit. The requests that start after it share batches."""
+
+DELAYED_S = 0.05
+"""After this wait, a client may have given up, and sent its next write through a shorter queue."""
 
 _TOO_EARLY = HttpResponse(425, [])
 """Tells a balancer to resend a request with a timeout that allows for the whole queue."""
@@ -68,8 +70,6 @@ class AdmissionQueue:
         self._is_scheduled = False
         self.limit = AdmissionLimit(running, congestion_s, since_pause_s)
         self._direct_count = 0
-        self._newest_started_at = -inf
-        """The latest arrival among the requests that have started."""
         self.waiting: OrderedDict[Request, tuple[str, StartRequest]] = OrderedDict()
         self._turns = KeyTurns[Request]()
         self._returnable: OrderedDict[Request, None] = OrderedDict()
@@ -194,8 +194,7 @@ class AdmissionQueue:
             start = self._remove(request)
             # After a half-close, a read is still served, and the router rejects a write.
             if not (request.is_disconnected or request.finished):
-                request.is_overtaken = request.queued_at < self._newest_started_at
-                self._newest_started_at = max(self._newest_started_at, request.queued_at)
+                request.is_delayed = now - request.queued_at > DELAYED_S
                 self.limit.add(request, now)
                 start(request)
                 return

@@ -84,7 +84,6 @@ class Channel(ResponseChannel):
         """Received bytes that have not been parsed yet."""
         self._partial_head: heads.PartialHead | None = None
         self.is_next_request_due = False
-        self._end_of_input = False
         self._reading = True
         self._awaits_turn = False
         """True while reading is paused to yield to other connections."""
@@ -144,7 +143,7 @@ class Channel(ResponseChannel):
 
     def readConnectionLost(self) -> None:
         """Handle a half-close by the client, which may still read the response."""
-        self._end_of_input = True
+        self._end_input()
         self._report_abandonment()
         if self._state in BETWEEN_REQUESTS and not self.is_next_request_due:
             self._start_next_request()

@@ -180,8 +180,8 @@ class Request(WebRequest):
     is_shed: bool = False
     """True if the node has dropped the request under load, before it had any effect."""
 
-    is_overtaken: bool = False
-    """True if a later request has left the queue first. That may be its client's next write."""
+    is_delayed: bool = False
+    """True if the request has waited in the queue, where later ones may have overtaken it."""
 
     _turn_bytes = 0
     """The bytes sent in the current turn (`dynamo.http.send_turns`)."""
@@ -260,9 +260,8 @@ class Request(WebRequest):
         """
         if self.access.is_provisional:
             self.access.confirm()
-        return self.is_disconnected or self.channel.has_client_left(
-            0 if self.is_overtaken else age_s
-        )
+        grace_s = 0.0 if self.is_delayed else age_s
+        return self.is_disconnected or self.channel.has_client_left(grace_s)
 
     def record_deletion(self, bucket: str, key: str, version_id: str = "") -> DeletionAudit:
         """Return a context manager that records a file deletion for the audit log."""

@@ -94,6 +94,7 @@ class ResponseChannel(Protocol):
         self.earliest_sent_at = 0.0
         """The earliest time at which the current request can have been sent."""
         self._is_first_byte_sent = False
+        self._end_of_input = False
 
     def connectionMade(self) -> None:
         self.earliest_sent_at = self.site.pauses.earliest_arrival_time()
@@ -209,6 +210,14 @@ class ResponseChannel(Protocol):
         get_handle = getattr(unwrap_tls(self.transport), "getHandle", None)
         return None if get_handle is None else get_handle()
 
+    def _end_input(self) -> None:
+        """Record a FIN or a TLS close_notify, which some clients send without a FIN."""
+        self._end_of_input = True
+        if self._is_secure and self._tcp is not None and not self.site.for_peers:
+            # A process that runs a forwarded request sees only the socket.
+            with suppress(OSError):
+                self._tcp.socket.shutdown(socket.SHUT_RD)
+
     def has_client_left(self, age_s: float = FRESH_S) -> bool:
         """Return True if the request may be `age_s` seconds old and its client has disconnected.
 
@@ -220,6 +229,8 @@ class ResponseChannel(Protocol):
         sock = self.find_socket()
         if sock is None:
             return False
+        if self._end_of_input:
+            return True
         try:
             if (self._is_secure or self._tcp is not None) and sys.platform == "linux":
                 # Peeking would find an unread body or the TLS close_notify instead of EOF.

@@ -1,8 +1,9 @@
 """Tests of connections whose requests wait for a busy node."""
 
+import os
 import select
 import socket
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from math import inf
 
 import pytest
@@ -10,6 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.tcp import Port, Server
 from twisted.internet.testing import MemoryReactor
 
+from dynamo.features.multicore.forwarding.client_socket import ClientSocket
 from dynamo.http.admission_queue import DIRECT_MAX, AdmissionQueue
 from dynamo.http.client_ports import ClientPorts
 from dynamo.http.errors import HttpResponse
@@ -133,20 +135,24 @@ def test_a_read_ends_when_its_client_has_left(node, connection, is_running, even
 
 
 @pytest.mark.needs("linux")
-@pytest.mark.parametrize(("has_turns", "events"), [(False, ["old", "new"]), (True, ["new"])])
-def test_an_abandoned_write_never_starts_after_a_later_request(node, connection, has_turns, events):
-    def charge_to_key(request):
-        request.channel.key_id = "other" if has_turns and request.path == b"/new" else "busy"
-
-    node.site.charge_to_key = charge_to_key
-    node.send("GET", "/slow")
+@pytest.mark.parametrize(("wait_s", "events"), [(0, ["file"]), (0.1, [])])
+@pytest.mark.parametrize("has_fin", [True, False])
+def test_a_delayed_write_is_dropped_if_its_client_has_left(
+    node, connection, has_fin, wait_s, events
+):
     client, receive = connection
-    client.sendall(request_bytes("DELETE", "/old"))
+    client.sendall(request_bytes("DELETE", "/file"))
     receive()
-    client.shutdown(socket.SHUT_WR)
-    receive()
-    node.run(0.1)
-    node.send("PUT", "/new")
+    (channel,) = node.site.connections.open
+    if has_fin:
+        client.shutdown(socket.SHUT_WR)
+        receive()
+    else:  # As after a TLS close_notify.
+        channel._is_secure = True  # noqa: SLF001
+        channel.readConnectionLost()
+    with closing(ClientSocket(os.dup(channel.find_socket().fileno()), node.clock)) as forwarded:
+        assert forwarded.has_client_left()
+    node.run(wait_s)
     node.admit()
     assert node.events == events
 

@@ -1,6 +1,7 @@
 """A duplicate of a client's socket, passed along with a forwarded request."""
 
 import os
+import select
 import socket
 from collections.abc import Callable
 
@@ -26,7 +27,11 @@ class ClientSocket:
         self._waiter: tuple[Callable[[bool], None], IDelayedCall] | None = None
 
     def has_client_left(self) -> bool:
-        """Return True if either side has closed the connection."""
+        """Return True if the client has sent its last byte, or either side has disconnected."""
+        poll = select.poll()
+        poll.register(self._handle, select.POLLRDHUP)
+        if poll.poll(0):
+            return True
         client = socket.socket(socket.AF_INET, socket.SOCK_STREAM, 0, self._handle)
         try:
             return has_ended(client)
