@@ -30,7 +30,7 @@ from dynamo.http.request_body import BufferedBody, StreamingBody, incomplete_bod
 from dynamo.http.request_head import RequestHead
 from dynamo.http.response_channel import FRESH_S, ResponseChannel
 from dynamo.http.route_description import UNDESCRIBED, RouteDescription
-from dynamo.http.send_turns import TURN_BYTES
+from dynamo.http.send_turns import SendAllowance
 from dynamo.http.shared_caches import add_private_headers
 from dynamo.runtime.timeline import CLIENT, RequestTimeline, begin_transfer, track_wait
 from dynamo.text.setting_changes import ChangeWarning, SettingChange
@@ -183,9 +183,6 @@ class Request(WebRequest):
     is_delayed: bool = False
     """True if the request has waited in the queue, where later ones may have overtaken it."""
 
-    _turn_bytes = 0
-    """The bytes sent in the current turn (`dynamo.http.send_turns`)."""
-
     def __init__(self, channel: ResponseChannel, head: RequestHead) -> None:
         super().__init__(channel, parsePOSTFormSubmission=False)  # type: ignore[arg-type]
         del self.requestHeaders  # Replaced by the lazy property below.
@@ -322,18 +319,24 @@ class Request(WebRequest):
         """Send body data with backpressure. `head` holds response headers to send first."""
         begin_transfer()
         for offset in range(0, len(piece) or bool(head), SEND_BYTES):
-            if self._turn_bytes >= TURN_BYTES and not self.is_disconnected:
-                self._turn_bytes = 0
-                await self.site.send_turns.take(self.channel.key_id)
+            if not self.is_disconnected and self._allowance.bytes_left <= 0:
+                await self._allowance.renew()
             if self.is_disconnected:
                 return
             channel = self.channel
             data = head + piece[offset : offset + SEND_BYTES]  # No copy for a whole piece.
-            self._turn_bytes += len(data)
+            self._allowance.bytes_left -= len(data) - len(head)
             channel.send(data)
             head = b""
             if channel.blocked:
                 await track_wait(CLIENT, channel.when_writable())
+
+    @cached_property
+    def _allowance(self) -> SendAllowance:
+        allowance = SendAllowance(self.site.send_turns, self.channel.key_id)
+        if self.timeline is not None:
+            self.timeline.allowance = allowance
+        return allowance
 
     def make_head(self, status: int, headers: list[tuple[bytes, bytes]]) -> bytes:
         """Mark the response as started, and return its headers for the caller to send

@@ -7,6 +7,7 @@ not sleep in between. It thus loses no time unless there is other work.
 
 from functools import partial
 
+import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
@@ -24,6 +25,10 @@ class SendTurns:
         self._waiting = KeyTurns[Deferred[None]]()
         self._free_turns = TURNS_PER_ITERATION
         self._is_scheduled = False
+
+    @property
+    def has_queue(self) -> bool:
+        return bool(self._waiting)
 
     async def take(self, key: str) -> None:
         """Wait until a download of the access key `key` may continue."""
@@ -53,3 +58,20 @@ class SendTurns:
             self._schedule()
         else:
             self._free_turns = turns_left
+
+
+@attrs.define(eq=False, repr=False)
+class SendAllowance:
+    """What one download of the access key `key` may still send. Implements `timeline.Allowance`."""
+
+    _turns: SendTurns
+    _key: str
+    bytes_left: int = TURN_BYTES
+
+    @property
+    def is_contended(self) -> bool:
+        return self._turns.has_queue
+
+    async def renew(self) -> None:
+        await self._turns.take(self._key)
+        self.bytes_left = TURN_BYTES

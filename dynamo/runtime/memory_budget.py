@@ -106,7 +106,9 @@ class MemoryBudget:
         self.used = 0
         self.refused = 0
         self.download_count = 0
-        """The running downloads, which size their buffers by `download_share_bytes`."""
+        """The running downloads, which size their buffers by `share_bytes`."""
+        self.paused_download_count = 0
+        """Those of them that wait for a turn, and meanwhile have no buffer."""
         self._leased_bytes = 0
         """The part of `used` that has leases. The rest is mostly the buffers of connections."""
         self.after_stalls: Callable[[], object] = lambda: None
@@ -138,10 +140,9 @@ class MemoryBudget:
         """False if the buffers of more connections would halt the running transfers."""
         return self.used - self._leased_bytes <= self._stream_limit
 
-    @property
-    def download_share_bytes(self) -> int:
-        """The bytes that each download may buffer without displacing another one."""
-        return int(self.limit * SPARE_FRACTION) // max(1, self.download_count)
+    def share_bytes(self, download_count: int) -> int:
+        """Return the bytes that each of so many downloads may buffer without displacing another."""
+        return int(self.limit * SPARE_FRACTION) // max(1, download_count)
 
     @property
     def streams_waiting(self) -> int:

@@ -28,10 +28,23 @@ class RequestWait(Protocol):
         """The latency category to which this wait is charged."""
 
 
+class Allowance(Protocol):
+    """The bytes that a response may send before it has to wait for another turn."""
+
+    bytes_left: int
+
+    @property
+    def is_contended(self) -> bool:
+        """True if other responses wait for a turn."""
+
+    async def renew(self) -> None:
+        """Wait for another turn."""
+
+
 class RequestTimeline:
     """The latency breakdown of one request. `seconds` is a monotonic clock."""
 
-    __slots__ = ("_seconds", "_since", "_spent", "_waits", "is_transferring")
+    __slots__ = ("_seconds", "_since", "_spent", "_waits", "allowance", "is_transferring")
 
     def __init__(self, seconds: Callable[[], float], started_at: float) -> None:
         self._seconds = seconds
@@ -40,6 +53,8 @@ class RequestTimeline:
         self._waits: list[RequestWait] = []
         self.is_transferring = False
         """True once a large body is under way, so that a refusal would waste or truncate it."""
+        self.allowance: Allowance | None = None
+        """Set once the response is being streamed."""
 
     def begin(self, wait: RequestWait) -> None:
         if not self._waits:
@@ -99,6 +114,11 @@ def begin_transfer() -> None:
     timeline = current.get()
     if timeline is not None:
         timeline.is_transferring = True
+
+
+def find_allowance() -> Allowance | None:
+    timeline = current.get()
+    return None if timeline is None else timeline.allowance
 
 
 def is_transferring() -> bool:

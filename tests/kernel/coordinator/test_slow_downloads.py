@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
+from twisted.internet.defer import CancelledError, Deferred
 
 from dynamo.errors import MissingChunks
 from dynamo.kernel.coordinator.bodies.downloads import PIECE_BYTES
@@ -11,6 +12,7 @@ from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.storage.records.chunk_pins import ChunkPinTracker
 from dynamo.runtime.memory_budget import MemoryBudget
+from dynamo.runtime.timeline import RequestTimeline, current
 from tests.support.cluster import Body, TestCluster, body_of
 
 OLD, NEW = body_of(6 * CHUNK_BYTES), body_of(3 * CHUNK_BYTES + 1)
@@ -121,6 +123,57 @@ def test_many_downloads_get_smaller_buffers_rather_than_displace_each_other() ->
     assert len(first_pieces[-1]) == PIECE_BYTES // 8
     for first_piece, stream in zip(first_pieces, streams, strict=True):
         assert first_piece + rest(cluster, stream) == NEW[7:]
+    assert (budget.used, budget.download_count) == (0, 0)
+
+
+class ScriptedAllowance:
+    """Another download waits too. The test ends each wait."""
+
+    is_contended = True
+
+    def __init__(self):
+        self.bytes_left = CHUNK_BYTES
+        self.turn = None
+
+    async def renew(self):
+        self.turn = Deferred()
+        await self.turn
+        self.bytes_left = CHUNK_BYTES
+
+
+def test_downloads_that_wait_for_a_turn_leave_their_memory_to_the_one_that_has_it():
+    cluster = TestCluster(1)
+    cluster.put("n1", "k", NEW)
+    coordinator, found = cluster.nodes["n1"].coordinator, cluster.get("n1", "k")
+    coordinator.bodies.budget = budget = MemoryBudget(cluster.clock, 4 * CHUNK_BYTES)
+    buffered = []
+
+    async def download(allowance):
+        timeline = RequestTimeline(cluster.clock.seconds, 0)
+        timeline.allowance = allowance
+        current.set(timeline)
+        body = b""
+        async for piece in coordinator.stream(found, found.record.siblings()[0], 0, len(NEW)):
+            buffered.append(budget.used)
+            allowance.bytes_left -= len(piece)
+            body += piece
+        return body
+
+    allowances = [ScriptedAllowance() for _ in range(9)]
+    downloads = []
+    for allowance in allowances:
+        downloads.append(cluster.begin(download(allowance)))
+        cluster.pass_time(0.01)
+    assert (budget.used, budget.paused_download_count) == (0, 9)
+    buffered.clear()
+    allowances[0].turn.callback(None)
+    cluster.pass_time(0.01)
+    assert buffered[0] == CHUNK_BYTES
+    downloads.pop().addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+    while budget.paused_download_count:
+        next(each for each in allowances if not each.turn.called).turn.callback(None)
+        cluster.pass_time(0.01)
+    assert [cluster.wait(each) for each in downloads] == [NEW] * 8
     assert (budget.used, budget.download_count) == (0, 0)
 
 

@@ -10,6 +10,9 @@ must be evicted.
 `EvictableChunkBuffer` buffers one chunk and sends it in pieces. Under memory pressure, or if
 clients stall (`ClientStallTimer`), the buffer is evicted and fetched again. A stalled client thus
 holds only one piece. Buffers and pieces shrink as more downloads share the memory budget.
+
+Fast downloads take turns (`Allowance`). One whose turn is over waits before it fetches its next
+buffer, so that the others can keep large buffers, which cost far less CPU for each byte.
 """
 
 from collections.abc import (
@@ -38,6 +41,7 @@ from dynamo.kernel.quorum.scatter_gather import HedgedRequest
 from dynamo.kernel.storage.disk.chunks import CACHED_END
 from dynamo.kernel.wire.peer_messages import ChunksKeep
 from dynamo.runtime.memory_budget import STALL_S, MemoryBudget, MemoryLease
+from dynamo.runtime.timeline import find_allowance
 
 LEASE_S = 300.0
 """The duration of a chunk lease, in seconds."""
@@ -218,11 +222,32 @@ PIECES_PER_BUFFER = BUFFER_BYTES // PIECE_BYTES
 AcquireLease = Callable[[], Coroutine[Any, Any, list[bytes]]]
 
 
-def _choose_buffer_bytes(budget: MemoryBudget) -> int:
+def _fit_buffer_bytes(share_bytes: int) -> int:
     size = BUFFER_BYTES
-    while size > max(budget.download_share_bytes, BUFFER_BYTES_MIN):
+    while size > max(share_bytes, BUFFER_BYTES_MIN):
         size //= 2
     return size
+
+
+def _choose_buffer_bytes(budget: MemoryBudget) -> int:
+    buffer_count = budget.download_count - budget.paused_download_count
+    return _fit_buffer_bytes(budget.share_bytes(buffer_count))
+
+
+def _choose_piece_bytes(budget: MemoryBudget) -> int:
+    """Count paused downloads too, since their callers still refer to the last piece."""
+    return _fit_buffer_bytes(budget.share_bytes(budget.download_count)) // PIECES_PER_BUFFER
+
+
+async def _wait_for_turn(budget: MemoryBudget, size: int) -> None:
+    """Wait until the current response may send `size` bytes."""
+    allowance = find_allowance()
+    if allowance is not None and allowance.bytes_left < size:
+        budget.paused_download_count += 1
+        try:
+            await allowance.renew()
+        finally:
+            budget.paused_download_count -= 1
 
 
 class EvictableChunkBuffer:
@@ -251,8 +276,10 @@ class EvictableChunkBuffer:
         """The offsets in the span that are buffered, or being fetched."""
 
     def prefetch(self) -> None:
-        """Prefetch the chunk if memory is available without waiting."""
-        if self.size > _choose_buffer_bytes(self._budget):
+        """Prefetch the chunk if memory is available without waiting, and nobody awaits a turn."""
+        allowance = find_allowance()
+        is_contended = allowance is not None and allowance.is_contended
+        if is_contended or self.size > _choose_buffer_bytes(self._budget):
             return
         self._memory = self._budget.try_take(self.size)
         if self._memory is not None:
@@ -264,8 +291,11 @@ class EvictableChunkBuffer:
         self._budget.unregister_evictable(self._evict)
         if self._data is None:
             if self._pending_fetch is None:
-                # Without a lease, the rest of the chunk may be gone before a second fetch.
-                size = _choose_buffer_bytes(self._budget) if self._is_leased else self.size
+                size = self.size
+                # Without a lease, the chunk may be gone after a wait, or before a second fetch.
+                if self._is_leased:
+                    await _wait_for_turn(self._budget, self.size - start)
+                    size = _choose_buffer_bytes(self._budget)
                 self._window = range(start, min(start + size, self.size))
                 self._memory = await self._budget.take(len(self._window))
                 self._pending_fetch = self._fetch()
@@ -274,7 +304,7 @@ class EvictableChunkBuffer:
         if len(self._data) != len(self._window):
             raise MissingChunks((self._span.digest,))
         offset = start - self._window.start
-        piece_bytes = _choose_buffer_bytes(self._budget) // PIECES_PER_BUFFER
+        piece_bytes = _choose_piece_bytes(self._budget)
         piece = self._data[offset : offset + piece_bytes]
         if start + piece_bytes < self._window.stop:
             self._budget.register_evictable(self._evict)
