@@ -1,6 +1,6 @@
 """A simulated cluster whose nodes pay CPU time for each message."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 
 import pytest
 
@@ -14,6 +14,7 @@ pytestmark = pytest.mark.long
 
 SIZE = 6
 MESSAGE_COST_S = 0.01
+TIMEOUT = 0
 
 
 def offer_writes(cluster, rate, seconds):
@@ -58,6 +59,33 @@ def test_saturated_nodes_do_no_extra_work_and_suspect_nobody():
     assert [view.revision for view in views] == revisions
     cluster.run(5)
     assert max(offer_writes(cluster, 15, 3)[0]) < 2 * max(normal)
+
+
+@pytest.mark.parametrize("ending", ["close", "reset"])
+def test_an_overload_ends_in_refusals_that_have_no_effect(ending):
+    cluster = Cluster(SIZE)
+    cluster.run(20)
+    cluster.set_message_cost(MESSAGE_COST_S)
+    world = cluster.world
+    client = HttpClient(Reactor(world.client_machine("load", len(world.network.machines))))
+    keys_by_status = defaultdict(set)
+
+    async def write(key):
+        request = request_bytes(b"PUT", f"/v1/buckets/b/objects/{key}".encode(), [], b"x")
+        response = await client.send(world.address("n1"), request, timeout_s=5, ending=ending)
+        keys_by_status[response.status].add(key)
+
+    for number in range(600):
+        world.schedule.spawn(write(f"k{number}"))
+        cluster.run(1 / 30)
+    cluster.run(10)
+    offer_writes(cluster, 6, 3)
+    assert keys_by_status.keys() == {TIMEOUT, 200, 503}
+    assert len(keys_by_status[503]) > len(keys_by_status[TIMEOUT])
+    cluster.set_message_cost(0)
+    for status, bodies in ((200, [b"x"]), (503, [])):
+        for key in sorted(keys_by_status[status]):
+            assert cluster.get(key, at="n2", r=3).siblings == bodies
 
 
 @pytest.mark.parametrize("is_busy", [False, True])
