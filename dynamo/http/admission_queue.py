@@ -36,9 +36,6 @@ TURN_REFUSALS_MAX = 256
 RECHECK_INTERVAL_S = 0.025
 """The pause at the concurrency limit. The requests that start after it share batches."""
 
-DELAYED_S = 0.05
-"""After this wait, a client may have given up, and sent its next write through a shorter queue."""
-
 _TOO_EARLY = HttpResponse(425, [])
 """Tells a balancer to resend a request with a timeout that allows for the whole queue."""
 
@@ -194,7 +191,7 @@ class AdmissionQueue:
             start = self._remove(request)
             # After a half-close, a read is still served, and the router rejects a write.
             if not (request.is_disconnected or request.finished):
-                request.is_delayed = now - request.queued_at > DELAYED_S
+                request.waited_s += now - request.queued_at
                 self.limit.add(request, now)
                 start(request)
                 return

@@ -36,6 +36,9 @@ from dynamo.runtime.timeline import CLIENT, RequestTimeline, begin_transfer, tra
 from dynamo.text.setting_changes import ChangeWarning, SettingChange
 
 EMPTY_BODY = BufferedBody(b"")
+DELAYED_S = 0.05
+"""After this wait, a client may have given up, and sent its next write through a shorter queue."""
+
 SEND_BYTES = 256 * 1024
 """Maximum bytes written between backpressure checks."""
 
@@ -180,8 +183,8 @@ class Request(WebRequest):
     is_shed: bool = False
     """True if the node has dropped the request under load, before it had any effect."""
 
-    is_delayed: bool = False
-    """True if the request has waited in the queue, where later ones may have overtaken it."""
+    waited_s: float = 0.0
+    """The time spent in queues, where later requests may have overtaken this one."""
 
     def __init__(self, channel: ResponseChannel, head: RequestHead) -> None:
         super().__init__(channel, parsePOSTFormSubmission=False)  # type: ignore[arg-type]
@@ -257,7 +260,7 @@ class Request(WebRequest):
         """
         if self.access.is_provisional:
             self.access.confirm()
-        grace_s = 0.0 if self.is_delayed else age_s
+        grace_s = 0.0 if self.waited_s > DELAYED_S else age_s
         return self.is_disconnected or self.channel.has_client_left(grace_s)
 
     def record_deletion(self, bucket: str, key: str, version_id: str = "") -> DeletionAudit:

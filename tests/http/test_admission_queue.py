@@ -26,6 +26,7 @@ class Waiter:
     extra_headers = ()
     finished = startedWriting = is_shed = is_disconnected = False
     is_long_poll = False
+    waited_s = 0.0
     body = BufferedBody(b"")
 
     def __init__(self, server):

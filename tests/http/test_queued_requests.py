@@ -5,6 +5,7 @@ import select
 import socket
 from contextlib import ExitStack, closing
 from math import inf
+from unittest.mock import patch
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -12,6 +13,8 @@ from twisted.internet.tcp import Port, Server
 from twisted.internet.testing import MemoryReactor
 
 from dynamo.features.multicore.forwarding.client_socket import ClientSocket
+from dynamo.features.multicore.forwarding.receiver import ForwarderConnection
+from dynamo.features.multicore.forwarding.sender import ForwardingClient
 from dynamo.http.admission_queue import DIRECT_MAX, AdmissionQueue
 from dynamo.http.client_ports import ClientPorts
 from dynamo.http.errors import HttpResponse
@@ -153,6 +156,33 @@ def test_a_delayed_write_is_dropped_if_its_client_has_left(
     with closing(ClientSocket(os.dup(channel.find_socket().fileno()), node.clock)) as forwarded:
         assert forwarded.has_client_left()
     node.run(wait_s)
+    node.admit()
+    assert node.events == events
+
+
+@pytest.mark.needs("linux")
+@pytest.mark.parametrize(
+    ("link_s", "queue_s", "events"), [(0, 0, ["file"]), (0.1, 0, []), (0.03, 0.03, [])]
+)
+def test_the_wait_for_another_process_delays_a_write_too(node, connection, link_s, queue_s, events):
+    client, receive = connection
+    reactor = MemoryReactor()
+    node.clock.addReader = node.clock.removeReader = reactor.removeReader
+    node.clock.addWriter = node.clock.removeWriter = reactor.removeWriter
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind("")
+        listener.listen()
+        sender = ForwardingClient(listener.getsockname(), node.clock, node.site.budget, bool)
+        sender.connect()
+        receiver = ForwarderConnection(listener.accept()[0], [node.site])
+    with patch.object(node.site.router, "serve", lambda request: sender.send(request, 0, id, id)):
+        client.sendall(request_bytes("DELETE", "/file"))
+        receive()
+    client.shutdown(socket.SHUT_WR)
+    receive()
+    node.run(link_s)
+    receiver.link.doRead()
+    node.run(queue_s)
     node.admit()
     assert node.events == events
 

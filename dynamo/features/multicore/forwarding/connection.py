@@ -13,6 +13,7 @@ from array import array
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from typing import Any
 
 import msgspec
@@ -69,6 +70,9 @@ class Pass(LinkMessage):
 
     age_s: float = 0.0
     """The time since the sender received the request's headers."""
+
+    sent_at: float = inf
+    """When the sender queued this message, on the host's shared clock."""
 
 
 class Tickets(LinkMessage):

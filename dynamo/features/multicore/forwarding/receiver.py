@@ -209,6 +209,7 @@ class ForwarderConnection:
         request = self.requests[message.number] = Request(channel, message.head)
         request.body = BufferedBody(message.body)
         request.started -= message.age_s
+        request.waited_s = max(0.0, site.reactor.seconds() - message.sent_at)
         site.router.serve(request)
         if request.finished:
             self.link.flush_early()

@@ -134,6 +134,7 @@ class ForwardingClient:
             handle is not None,
             channel.tls_version,
             now - request.started,
+            now,
         )
         self._link.send(message, handle)
         forwarded = self._forwarded[number] = ForwardedRequest(request, number, now, *fallbacks)
