@@ -3,7 +3,9 @@
 Each route declares its requirement with `@describe(needs=...)`:
 
     "admin"    the admin token (default)
-    "metrics"  the admin token or the metrics token
+    "observe"  the admin token or an observer's key. The route must change nothing, and its
+               response may hold names, but no content and no secret.
+    "metrics"  like "observe", or the metrics token
     "any key"  any access key; the handler filters its response or checks further permissions.
                Without a bucket in the path, a policy can deny it as `s3:ListAllMyBuckets`.
     "signer"   any access key; the handler authorizes the resources named in the body
@@ -24,6 +26,9 @@ import attrs
 from dynamo.errors import AccessDenied
 from dynamo.http.request import Request
 
+OPERATOR_NEEDS = ("admin", "observe", "metrics")
+"""The requirements of the routes that operate the cluster."""
+
 
 class Gate(Protocol):
     """Authenticates and authorizes requests. Implemented in `dynamo.features.access.gate`."""
@@ -37,12 +42,12 @@ class Gate(Protocol):
 
 @attrs.frozen
 class NoAdminGate:
-    """Rejects admin and metrics routes, for nodes that serve them on a separate port."""
+    """Rejects the routes for operators, for nodes that serve them on a separate port."""
 
     inner_gate: Gate | None
     """The authorization hook for all other routes; None allows everything."""
 
     def check(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
-        if request.description.needs in ("admin", "metrics"):
+        if request.description.needs in OPERATOR_NEEDS:
             raise AccessDenied("admin_port", "This endpoint is served only on the admin port.")
         return None if self.inner_gate is None else self.inner_gate.check(request, arguments)

@@ -110,6 +110,14 @@ class Identity:
         """True if the handler must call `confirm` immediately before a write."""
         return False
 
+    @property
+    def is_observer(self) -> bool:
+        """True if the client may see the state of the whole cluster, as the admin may too."""
+        return True
+
+    def require_observer(self) -> None:
+        """Raise `AccessDenied` unless the client meets `needs="observe"`."""
+
     def confirm(self) -> None:
         """Recheck authorization, and raise `AccessDenied` if the client no longer has it.
 

@@ -20,7 +20,7 @@ from dynamo.http.admission_queue import AdmissionQueue, reject_overloaded
 from dynamo.http.browser_guard import without_page_origin
 from dynamo.http.connections import ADMIN_KEY
 from dynamo.http.cors import CorsPolicy, intended_method
-from dynamo.http.gate import Gate
+from dynamo.http.gate import OPERATOR_NEEDS, Gate
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
 from dynamo.http.route_description import UNDESCRIBED, RouteDescription, description_of
@@ -144,7 +144,7 @@ class Router:
             return False
         if description is UNDESCRIBED:
             return False
-        return route in _PROBE_ROUTES or description.needs in ("admin", "metrics")
+        return route in _PROBE_ROUTES or description.needs in OPERATOR_NEEDS
 
     def _dispatch(self, request: Request) -> None:
         """Authorize a request, run its handler and send the result."""

@@ -23,6 +23,7 @@ from dynamo.features.access.guest_writes import GuestWrites
 from dynamo.features.access.permissions import RequestAccess, object_permissions
 from dynamo.features.access.presigning import presign_as
 from dynamo.features.access.refusals import (
+    AN_OBSERVER,
     denial_error,
     explain_refused_creation,
     explain_unlisted_proxy,
@@ -369,6 +370,14 @@ class EnforcedRequestAccess(RequestAccess):
             raise denial_error(self.client, "do anything, because its policy denies all actions")
         if self.session is not None and is_denied_everything(self.session):
             raise denial_error(self.client, "do anything, because their policy denies all actions")
+
+    @property
+    def is_observer(self) -> bool:
+        return self.kind == "admin"
+
+    def require_observer(self) -> None:
+        if not self.is_observer:
+            raise denial_error(self.client, "do this", AN_OBSERVER)
 
     def require_permanent_key(self, activity: str) -> None:
         if self.session is not None:

@@ -166,6 +166,8 @@ class AccessGate:
                 raise denial_error(client, "do this")
             if permission == "any key" and "bucket" not in arguments:
                 access.require_list_buckets()
+        elif permission == "observe":
+            access.require_observer()
         elif permission == "admin":
             if client.kind != "admin":
                 raise denial_error(client, "do this", "the admin token")

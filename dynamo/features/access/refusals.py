@@ -16,6 +16,7 @@ from dynamo.features.access.rules.session_limits import outlasts_session
 from dynamo.text.phrases import format_names
 
 AN_ACCESS_KEY = "an access key"
+AN_OBSERVER = "the admin token or a key with `--observe`"
 
 _ADVICE_FOR_ADMIN = (
     " That needs an access key. `dynamo key make NAME --owner BUCKET` creates one, and commands "

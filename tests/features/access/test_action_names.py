@@ -22,8 +22,8 @@ from tests.support.s3 import ADMIN
 from tests.support.sources import MODULES, definitions, name_of, tree_of
 
 ROUTE_REQUIREMENTS = {
-    *("admin", "metrics", "any key", "signer", "identity", "handler", "greeting", "nothing"),
-    *("see bucket", "make bucket", "own bucket", *ACTION_CLASSES, *ACTIONS),
+    *("admin", "observe", "metrics", "any key", "signer", "identity", "handler", "greeting"),
+    *("nothing", "see bucket", "make bucket", "own bucket", *ACTION_CLASSES, *ACTIONS),
 }
 VALID_NAMES = {*KNOWN_ACTIONS, *ACTION_CLASSES, *UNSUPPORTED_ACTIONS, FORCE_DELETE, ""}
 """The empty name stands for the action of the current S3 request."""
