@@ -45,6 +45,7 @@ _ADMIN_SEGMENTS = (
     "deliveries",
     "audit",
     "trace",
+    "usage",
     "events",
     "repair",
     "background",
@@ -60,7 +61,7 @@ _ADMIN_SEGMENTS = (
     "issuers",
     "trust-rules",
 )
-"""The path segments after `/v1/` that require the admin token."""
+"""The path segments after `/v1/` for which the admin token is preferred to a key."""
 
 
 class Login(NamedTuple):

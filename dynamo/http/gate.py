@@ -48,6 +48,12 @@ class NoAdminGate:
     """The authorization hook for all other routes; None allows everything."""
 
     def check(self, request: Request, arguments: Mapping[str, str]) -> Awaitable[None] | None:
+        request.is_on_operator_port = False
         if request.description.needs in OPERATOR_NEEDS:
-            raise AccessDenied("admin_port", "This endpoint is served only on the admin port.")
+            require_operator_port(request)
         return None if self.inner_gate is None else self.inner_gate.check(request, arguments)
+
+
+def require_operator_port(request: Request) -> None:
+    if not request.is_on_operator_port:
+        raise AccessDenied("admin_port", "This endpoint is served only on the admin port.")

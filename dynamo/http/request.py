@@ -143,6 +143,9 @@ class Request(WebRequest):
     running: Deferred[Any] | None = None
     """The handler's result while the handler runs, so that it can be cancelled."""
 
+    is_on_operator_port: bool = True
+    """False on the API port of a node that has a separate admin port."""
+
     is_disconnected: bool = False
     """True if the connection was lost before the response was complete."""
 

@@ -83,6 +83,7 @@ class BackgroundApi:
     @app.route("/v1/background", methods=["GET"])
     @describe(
         "Node",
+        needs="observe",
         balancing="repeat",
         headers=NODE_HEADER,
         responses={200: _BackgroundJson},

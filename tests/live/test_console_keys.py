@@ -280,3 +280,37 @@ async def test_changes_of_a_minio_user_offer_to_include_its_service_accounts(
     confirm("Revoke")
     assert await find_account() is None
     page.close()
+
+
+@pytest_twisted.ensureDeferred
+async def test_an_observer_sees_the_cluster_without_its_buttons(
+    node: Cluster, browser: Browser
+) -> None:
+    name, secret = await make_key(node, "observed")
+    assert (await ask(node, "PUT", "buckets/gone")).status == 201
+    assert (await ask(node, "DELETE", "buckets/gone?recursive=true")).status == 204
+    url = node.url_for("n1")
+    admin = browser.open(f"{url}/#/keys/{name}")
+    log_in(admin, "admin", TOKEN)
+    admin.wait("document.querySelector('.details > .check input')", SOON_S)
+    admin.click(".details > .check input")
+    admin.wait_for_text("observes the cluster", SOON_S)
+    assert admin.js("document.querySelector('.details > .check input').checked")
+    admin.close()
+
+    page = browser.open(f"{url}/#/keys")
+    log_in(page, name, secret)
+    page.wait_for_text("Healthy", SOON_S)
+    assert {"Cluster", "Audit", "Keys"} & set(page.text("nav").split()) == {"Cluster", "Audit"}
+    for path, text in (
+        ("node/n1", "Hinted handoff"),
+        ("files/", "Deleted buckets"),
+        ("files/observed/", "Observers see the name and the size"),
+    ):
+        page.js(f"location.hash = '#/{path}'")
+        page.wait_for_text(text, SOON_S)
+        buttons = page.js("[...document.querySelectorAll('main button')].map(b => b.innerText)")
+        assert set(buttons) <= {"Use it from programs"}
+    page.js("location.hash = '#/audit'")
+    page.wait_for_text("gone", SOON_S)
+    page.close()

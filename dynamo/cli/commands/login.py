@@ -73,6 +73,12 @@ def command(ctx: click.Context, url: str | None, ca: str | None, forget: bool) -
         )
     store_login(login)
     click.echo(f"Stored in {login_file()}. Commands now connect to {node}.", err=True)
+    if login.admin_token and not new_login.admin_token:
+        click.echo(
+            "The admin token stays stored, and commands such as `dynamo status` prefer it. To use "
+            "only the key, run `dynamo login --forget`, and log in again.",
+            err=True,
+        )
 
 
 def _prompt_for_credential() -> str:

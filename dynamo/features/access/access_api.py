@@ -67,6 +67,9 @@ class _AccessJson(msgspec.Struct):
     may_create_buckets: bool | msgspec.UnsetType = msgspec.UNSET
     """Present for a key: whether it may create a bucket of some name."""
 
+    may_observe: bool | msgspec.UnsetType = msgspec.UNSET
+    """Present for a key: whether it may see the state of the cluster on this port."""
+
 
 @attrs.define(eq=False, repr=False)
 class AccessApi:
@@ -103,6 +106,7 @@ class AccessApi:
                 _OwnFolderJson(*folder) for folder in client.list_own_folders(grants)
             ]
             content.may_create_buckets = client.can_create_buckets()
+            content.may_observe = client.is_observer and request.is_on_operator_port
         if client.session is not None:
             expires = timestamp(client.session.expires_s * 1000)
             content.session = _TemporarySessionJson(

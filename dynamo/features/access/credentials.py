@@ -232,6 +232,13 @@ class Credentials:
         elif client is ADMIN:
             self.identify(request)
 
+    def require_unexpired(self, client: Principal) -> None:
+        """Raise `AccessDenied` if a permanent key or its secret has expired during the request."""
+        if client.key_id is None or client.session is not None:
+            return
+        if client.secret not in self.keys.secrets_of(client.key_id, self.wall_clock()):
+            raise _wrong_secret(client.key_id)
+
     def authenticate_form(
         self, signature: FormSignature, session_token: str, age_s: float
     ) -> Principal:

@@ -23,9 +23,9 @@ from dynamo.features.access.guest_writes import GuestWrites
 from dynamo.features.access.permissions import RequestAccess, object_permissions
 from dynamo.features.access.presigning import presign_as
 from dynamo.features.access.refusals import (
-    AN_OBSERVER,
     denial_error,
     explain_refused_creation,
+    explain_refused_observer,
     explain_unlisted_proxy,
     temporary_credentials_error,
 )
@@ -36,6 +36,8 @@ from dynamo.features.access.rules.caching import varies_by_request
 from dynamo.features.access.rules.decision import (
     decide_list_buckets,
     has_minio_policy,
+    has_observe_permission,
+    may_observe,
     owner_of_upload,
     owns_new_buckets,
     policy_of,
@@ -57,6 +59,7 @@ from dynamo.features.access.rules.signature_v4 import (
 )
 from dynamo.features.access.rules.statements import Scope
 from dynamo.features.tags.rules import decode_tags
+from dynamo.http.gate import require_operator_port
 from dynamo.http.query import Parameters
 from dynamo.http.request import Request
 from dynamo.http.request_body import StreamingBody
@@ -77,6 +80,9 @@ class EnforcedRequestAccess(RequestAccess):
 
     _admitted: tuple[str, str, str] | None = None
     """The action, bucket and key that `admit` has allowed for a file without ACL and tags."""
+
+    _is_observing = False
+    """True once `require_observer` has admitted the request."""
 
     def __init__(
         self, state: AuthorizationSources, client: Principal, request: Request, s3_action: str = ""
@@ -245,6 +251,10 @@ class EnforcedRequestAccess(RequestAccess):
 
     def confirm(self) -> None:
         self._enforcer.confirm(self._request)
+        if self._is_observing and self.key_id:
+            # Unlike an upload, an event stream has no end of its own.
+            self._state.credentials.require_unexpired(self.client)
+            self.require_observer()
 
     # Decisions that depend on the stored file.
 
@@ -373,11 +383,16 @@ class EnforcedRequestAccess(RequestAccess):
 
     @property
     def is_observer(self) -> bool:
-        return self.kind == "admin"
+        if not has_observe_permission(self._table, self.key_id):
+            return self.kind == "admin"
+        listing = self._build_operation("ListAllMyBuckets", Bucket(""))
+        return self.link_headers is None and may_observe(self._table, listing)
 
     def require_observer(self) -> None:
+        require_operator_port(self._request)
         if not self.is_observer:
-            raise denial_error(self.client, "do this", AN_OBSERVER)
+            raise explain_refused_observer(self._authorizer, is_link=self.link_headers is not None)
+        self._is_observing = True
 
     def require_permanent_key(self, activity: str) -> None:
         if self.session is not None:

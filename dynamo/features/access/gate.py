@@ -16,6 +16,7 @@ from dynamo.features.access.proxies import ProxyProblemSource
 from dynamo.features.access.refusals import denial_error
 from dynamo.features.access.request_values import read_rest_arguments
 from dynamo.features.access.rules.action_names import ACTION_CLASSES
+from dynamo.features.access.rules.decision import has_observe_permission
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.features.access.rules.signature_v4 import ClientSignature
 from dynamo.http.request import Request
@@ -28,6 +29,9 @@ _BASIC_CHALLENGE = (b"WWW-Authenticate", b'Basic realm="dynamo", charset="UTF-8"
 
 _BODY_ACTIONS = ("PutObjectTagging", "PutObjectRetention", "PutObjectLegalHold")
 """Actions whose arguments are in the body. Their routes decide once they have read it."""
+
+_DIAGNOSTIC_NEEDS = ("observe", "metrics", "identity", "any key")
+"""The requirements of the routes that `dynamo status` uses with an observer's key."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -106,7 +110,12 @@ class AccessGate:
 
     async def _check_after_sync(self, request: Request, arguments: Mapping[str, str]) -> None:
         # An operator must be able to diagnose failing connections.
-        is_operator = self._identify_or_anonymous(request).kind in ("admin", "metrics")
+        client = self._identify_or_anonymous(request)
+        is_operator = client.kind in ("admin", "metrics") or (
+            "bucket" not in arguments
+            and request.description.needs in _DIAGNOSTIC_NEEDS
+            and has_observe_permission(self.credentials.keys.table, client.key_id)
+        )
         await self.view.require_metadata(needs_tcp=is_operator)
         if (pending_check := self._check_locally(request, arguments)) is not None:
             await pending_check
@@ -157,14 +166,15 @@ class AccessGate:
         elif permission == "make bucket":
             access.require_create_bucket(decode_bucket(arguments["bucket"]))
         elif permission == "metrics":
-            if client.kind not in ("admin", "metrics"):
-                raise denial_error(
-                    client, "read the metrics", "the admin token or the metrics token"
-                )
+            if has_observe_permission(self.credentials.keys.table, client.key_id):
+                access.require_observer()
+            elif client.kind not in ("admin", "metrics"):
+                credentials = "the metrics token, the admin token or a key with `--observe`"
+                raise denial_error(client, "read the metrics", credentials)
         elif permission in ("any key", "signer"):
             if client.kind not in ("key", "admin"):
                 raise denial_error(client, "do this")
-            if permission == "any key" and "bucket" not in arguments:
+            if permission == "any key" and "bucket" not in arguments and not access.is_observer:
                 access.require_list_buckets()
         elif permission == "observe":
             access.require_observer()

@@ -175,6 +175,7 @@ class AccessKeyManager:
         expires_ms: int | None,
         *,
         create_buckets: bool,
+        observe: bool = False,
         email: str = "",
         key_id: str | None = None,
         secret: str | None = None,
@@ -204,7 +205,14 @@ class AccessKeyManager:
         if is_revoked:
             await self._remove_all_grants(new_key.id)  # The revocation may have been interrupted.
         key = StoredKey(
-            name, b"", expires_ms, create_buckets, email, policy=policy, created_by=author
+            name,
+            b"",
+            expires_ms,
+            create_buckets,
+            email,
+            policy=policy,
+            created_by=author,
+            observe=observe,
         )
         try:
             await self.create(new_key, key)

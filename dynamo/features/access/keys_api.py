@@ -89,6 +89,9 @@ class _NewKeyJson(msgspec.Struct, forbid_unknown_fields=True):
     create_buckets: bool = False
     """True if the key may create buckets, which it then owns."""
 
+    observe: bool = False
+    """True if the key may see the state of the cluster, with names but no content or secret."""
+
     email: Annotated[str, msgspec.Meta(max_length=255)] = ""
     """Email address that identifies the key in S3 ACLs."""
 
@@ -120,6 +123,11 @@ class _KeyRotationJson(msgspec.Struct, forbid_unknown_fields=True):
 class _KeyExpiryJson(msgspec.Struct, forbid_unknown_fields=True):
     expires: str | None
     """An RFC 3339 timestamp, a duration from now such as `90d`, or null for no expiry."""
+
+
+class _KeyObserveJson(msgspec.Struct, forbid_unknown_fields=True):
+    observe: bool
+    """True to give the permission, false to take it away."""
 
 
 class _NewTokenJson(msgspec.Struct, forbid_unknown_fields=True):
@@ -174,6 +182,7 @@ class KeyJson(msgspec.Struct):
     name: str
     expires: Timestamp | None
     create_buckets: bool
+    observe: bool
     email: str | None
     rights: list[_RightOfKeyJson]
     in_all_buckets: list[_RightInAllJson]
@@ -282,6 +291,7 @@ class KeysApi:
             params.name,
             expires_ms,
             create_buckets=params.create_buckets,
+            observe=params.observe,
             email=params.email,
             key_id=params.id,
             secret=params.secret,
@@ -332,6 +342,24 @@ class KeysApi:
         await self._keys.for_request(request).change(
             decode_path(key_id.encode()),
             lambda key: msgspec.structs.replace(key, expires_ms=expires_ms),
+        )
+        return HttpResponse(204, [])
+
+    @app.route("/v1/keys/<key_id>/observe", methods=["PUT"])
+    @describe(
+        "Keys",
+        needs="admin",
+        balancing="once",
+        path=KEY_ID,
+        body=_KeyObserveJson,
+        responses={204: ResponseSpec(None, "All nodes that are up apply the change.")},
+        errors=(NoSuchKey,),
+    )
+    async def set_key_observe(self, request: Request, key_id: str) -> HttpResponse:
+        """Change whether an access key may observe the cluster."""
+        observe = (await read_json(request, _KeyObserveJson)).observe
+        await self._keys.for_request(request).change(
+            decode_path(key_id.encode()), lambda key: msgspec.structs.replace(key, observe=observe)
         )
         return HttpResponse(204, [])
 
@@ -549,6 +577,7 @@ class KeysApi:
             name=key.name,
             expires=None if key.expires_ms is None else timestamp(key.expires_ms),
             create_buckets=key.create_buckets,
+            observe=key.observe,
             email=key.email or None,
             rights=rights,
             policy=None if key.policy is None else self._describe_policy(key_id, key.policy),

@@ -37,6 +37,12 @@ _SCHEMES: dict[str, dict[str, Any]] = {
         "scheme": "bearer",
         "description": "The token that can only read the metrics.",
     },
+    "observerKey": {
+        "type": "http",
+        "scheme": "bearer",
+        "description": "An access key that may observe the cluster, as `ID.SECRET`. The other "
+        "schemes of an access key work too.",
+    },
 }
 
 _KEY_SCHEMES = ("accessKey", "accessKeyAsPassword", "signature")
@@ -48,8 +54,8 @@ _SCHEMES_BY_NEED: dict[str, tuple[str, ...]] = {
     "greeting": (*_KEY_SCHEMES, "adminToken", _NOBODY),
     "identity": (*_KEY_SCHEMES, "adminToken", _NOBODY),
     "admin": ("adminToken",),
-    "observe": ("adminToken", *_KEY_SCHEMES),
-    "metrics": ("adminToken", "metricsToken", *_KEY_SCHEMES),
+    "observe": ("adminToken", "observerKey"),
+    "metrics": ("adminToken", "metricsToken", "observerKey"),
     "signer": (*_KEY_SCHEMES, "adminToken"),
     "any key": (*_KEY_SCHEMES, "adminToken"),
     "make bucket": (*_KEY_SCHEMES, "adminToken"),

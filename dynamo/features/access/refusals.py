@@ -6,7 +6,7 @@ from dynamo.errors import AccessDenied
 from dynamo.features.access.authorizer import Authorizer
 from dynamo.features.access.credentials import NOBODY, Principal
 from dynamo.features.access.rules.action_names import class_of, describe_action
-from dynamo.features.access.rules.decision import expires_beyond_session
+from dynamo.features.access.rules.decision import expires_beyond_session, has_observe_permission
 from dynamo.features.access.rules.missing_permission import (
     describe_missing_permission,
     lacks_only_permission,
@@ -16,7 +16,6 @@ from dynamo.features.access.rules.session_limits import outlasts_session
 from dynamo.text.phrases import format_names
 
 AN_ACCESS_KEY = "an access key"
-AN_OBSERVER = "the admin token or a key with `--observe`"
 
 _ADVICE_FOR_ADMIN = (
     " That needs an access key. `dynamo key make NAME --owner BUCKET` creates one, and commands "
@@ -104,6 +103,20 @@ def explain_refused_creation(authorizer: Authorizer, creation: AccessOperation) 
     if lacks_only_permission(authorizer.table, creation):
         permission = "s3:CreateBucket in the key's policy, or a key made with `--create-buckets`"
     return denial_error(authorizer.client, "create buckets", permission)
+
+
+def explain_refused_observer(authorizer: Authorizer, *, is_link: bool) -> AccessDenied:
+    """Return the error for a client that may not see the state of the cluster."""
+    client = authorizer.client
+    if not has_observe_permission(authorizer.table, client.key_id):
+        permission = "the admin token or a key with `--observe`"
+    elif is_link:
+        permission = "the key itself, and not a presigned URL"
+    elif client.session is not None and client.session.policy:
+        permission = "credentials without a session policy"
+    else:
+        permission = "a policy that does not deny it s3:ListAllMyBuckets"
+    return denial_error(client, "observe the cluster", permission)
 
 
 def _lacks_only_final_slash(authorizer: Authorizer, listing: AccessOperation) -> bool:

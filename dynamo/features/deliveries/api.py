@@ -39,7 +39,13 @@ class DeliveriesApi:
     app = ApiRoutes()
 
     @app.route("/v1/deliveries", methods=["GET"])
-    @describe("Changes", balancing="repeat", headers=MAX_AGE_HEADER, responses={200: _Deliveries})
+    @describe(
+        "Changes",
+        needs="observe",
+        balancing="repeat",
+        headers=MAX_AGE_HEADER,
+        responses={200: _Deliveries},
+    )
     async def list_all_deliveries(self, request: Request) -> HttpResponse:
         """Get the state of the webhooks and mirrors of all buckets."""
         await self.coordinator.list_buckets()  # Fails if this node has not joined yet.

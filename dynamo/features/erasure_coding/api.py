@@ -223,11 +223,14 @@ class ErasureCodingApi:
     async def list_codes(self, request: Request) -> HttpResponse:
         """List the erasure coding scheme and space savings of each bucket that has one."""
         read_query(request, NO_PARAMETERS)
-        if (max_age_s := read_max_age(request)) and request.access.kind in ("everybody", "admin"):
+        is_observer = request.access.is_observer
+        if (max_age_s := read_max_age(request)) and is_observer:
             return json_response(_Codes(await self._all_codes.get(max_age_s)))
-        buckets = list(
-            filter(permissions_of(request).can_see_bucket, await self._list_coded_buckets())
-        )
+        buckets = [
+            bucket
+            for bucket in await self._list_coded_buckets()
+            if is_observer or permissions_of(request).can_see_bucket(bucket)
+        ]
         measures = request.header(b"prefer") != "return=minimal"
         return json_response(_Codes(await self._describe_buckets(buckets, measures=measures)))
 

@@ -5,7 +5,9 @@ from collections.abc import Mapping
 import attrs
 import msgspec
 
+from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.rollback.messages import ObstaclesRead, ObstaclesReply, RollbackObstacle
+from dynamo.features.rollback.service import list_notes
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
@@ -38,17 +40,18 @@ class _RollbackJson(msgspec.Struct):
     """The members that were not checked completely, each with the reason."""
 
     notes: list[str]
-    """What a rollback affects outside the cluster, such as backups."""
+    """What stops working after a rollback, without preventing it."""
 
 
 @attrs.define(eq=False)
 class RollbackApi:
     kernel: Kernel
+    keys: AccessTable
 
     app = ApiRoutes()
 
     @app.route("/v1/rollback", methods=["GET"])
-    @describe("Cluster", balancing="repeat", responses={200: _RollbackJson})
+    @describe("Cluster", needs="observe", balancing="repeat", responses={200: _RollbackJson})
     async def get_rollback(self, request: Request) -> HttpResponse:
         """Ask all nodes, and get the oldest release that can run the cluster."""
         read_query(request, NO_PARAMETERS)
@@ -64,7 +67,8 @@ class RollbackApi:
         }
         obstacles = _merge_obstacles(replies)
         oldest_release = None if unchecked else obstacles[0].needs
-        return json_response(_RollbackJson(oldest_release, obstacles, unchecked, notes=[]))
+        notes = list_notes(self.keys)
+        return json_response(_RollbackJson(oldest_release, obstacles, unchecked, notes))
 
 
 def _merge_obstacles(replies: Mapping[str, ObstaclesReply]) -> list[_ReportedObstacle]:

@@ -94,7 +94,9 @@ class SecretApi:
         return await self._describe()
 
     @app.route("/v1/secret/ca", methods=["GET"])
-    @describe("Cluster", balancing="repeat", responses={200: _ClusterAuthorityJson})
+    @describe(
+        "Cluster", needs="observe", balancing="repeat", responses={200: _ClusterAuthorityJson}
+    )
     async def get_ca(self, request: Request) -> HttpResponse:
         """Get the CA with which a client of a load balancer can verify the nodes behind it."""
         read_query(request, NO_PARAMETERS)

@@ -103,7 +103,7 @@ def list_stored_buckets(states: States) -> list[Bucket]:
 
 
 def has_policy(state: Bucket) -> bool:
-    """Return True for a valid key or trust rule whose policy may name any bucket."""
+    """Return True for a valid key or trust rule that may reach any bucket without a grant."""
     is_key = state.name.startswith(ACCESS_KEY_PREFIX)
     has_key_policy = is_key and state.properties.entry.startswith(RESTRICTED_KEY)
     return state.exists and (has_key_policy or state.name.startswith(TRUST_PREFIX))

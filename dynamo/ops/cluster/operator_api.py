@@ -116,7 +116,7 @@ class OperatorApi:
         buckets = self.self_check.redundancy.unavailable_buckets()
         if self.view.joined and any(buckets.values()):
             health.failing = [kind for kind, actor_names in buckets.items() if actor_names]
-            if request.access.kind in ("everybody", "admin"):
+            if request.access.is_observer:
                 health.unavailable_buckets = {
                     kind: names[:BUCKETS_MAX] for kind, names in buckets.items()
                 }
@@ -151,13 +151,25 @@ class OperatorApi:
         return HttpResponse(200, METRICS_HEADERS, await self.self_check.processes.metrics_page())
 
     @app.route("/v1/room", methods=["GET"])
-    @describe("Cluster", balancing="repeat", headers=MAX_AGE_HEADER, responses={200: RoomJson})
+    @describe(
+        "Cluster",
+        needs="observe",
+        balancing="repeat",
+        headers=MAX_AGE_HEADER,
+        responses={200: RoomJson},
+    )
     async def get_room(self, request: Request) -> HttpResponse:
         """Get the used and free capacity, the largest buckets, and a forecast."""
         return json_response(await self._capacity.get(read_max_age(request)))
 
     @app.route("/v1/cluster", methods=["GET"])
-    @describe("Cluster", balancing="repeat", headers=MAX_AGE_HEADER, responses={200: ClusterJson})
+    @describe(
+        "Cluster",
+        needs="observe",
+        balancing="repeat",
+        headers=MAX_AGE_HEADER,
+        responses={200: ClusterJson},
+    )
     async def get_cluster(self, request: Request) -> HttpResponse:
         """Get all known nodes, and the ring change in progress."""
         await self._handshakes.get(read_max_age(request))
@@ -227,6 +239,7 @@ class OperatorApi:
     @app.route("/v1/repair", methods=["GET"])
     @describe(
         "Node",
+        needs="observe",
         balancing="repeat",
         headers=NODE_HEADER,
         responses={200: RepairJson},

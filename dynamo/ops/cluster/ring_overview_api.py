@@ -58,6 +58,7 @@ class RingOverviewApi:
     @app.route("/v1/ring", methods=["GET"])
     @describe(
         "Cluster",
+        needs="observe",
         balancing="repeat",
         headers=IF_NONE_MATCH_HEADER,
         responses={200: ResponseSpec(_RingOverviewJson, headers=ETAG_HEADER), 304: NOT_MODIFIED},

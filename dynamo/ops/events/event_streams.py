@@ -203,7 +203,7 @@ class EventStreamServer:
 
 
 def _has_ended(request: Request) -> bool:
-    """Return True if the client disconnected or its admin token was rotated."""
+    """Return True if the client disconnected or may no longer observe the cluster."""
     try:
         request.access.confirm()
     except AccessDenied:

@@ -66,7 +66,12 @@ class EventsApi:
 
     @app.route("/v1/events", methods=["GET"])
     @describe(
-        "Cluster", balancing="slow", query=PARAMETERS, headers=_LAST_ID, responses={200: _RESPONSE}
+        "Cluster",
+        needs="observe",
+        balancing="slow",
+        query=PARAMETERS,
+        headers=_LAST_ID,
+        responses={200: _RESPONSE},
     )
     async def get_events(self, request: Request) -> Any:
         """Stream cluster events as server-sent events, until the client disconnects.

@@ -65,7 +65,11 @@ class HealthApi:
 
     @app.route("/v1/cluster/health", methods=["GET"])
     @describe(
-        "Cluster", balancing="repeat", headers=MAX_AGE_HEADER, responses={200: ClusterHealthJson}
+        "Cluster",
+        needs="observe",
+        balancing="repeat",
+        headers=MAX_AGE_HEADER,
+        responses={200: ClusterHealthJson},
     )
     async def get_cluster_health(self, request: Request) -> HttpResponse:
         """Ask all nodes, and list their problems and their readiness."""

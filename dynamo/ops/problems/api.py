@@ -84,7 +84,13 @@ class ProblemsApi:
     app = ApiRoutes()
 
     @app.route("/v1/problems", methods=["GET"])
-    @describe("Cluster", balancing="repeat", query=PARAMETERS, responses={200: ProblemsJson})
+    @describe(
+        "Cluster",
+        needs="observe",
+        balancing="repeat",
+        query=PARAMETERS,
+        responses={200: ProblemsJson},
+    )
     async def list_problems(self, request: Request) -> HttpResponse:
         """List the current problems, with their impact and remedies."""
         await self.problems.refresh(is_local=b"scope=node" in request.head.query.split(b"&"))

@@ -78,7 +78,13 @@ class RedundancyApi:
     app = ApiRoutes()
 
     @app.route("/v1/redundancy", methods=["GET"])
-    @describe("Cluster", balancing="slow", query=PARAMETERS, responses={200: _RedundancyJson})
+    @describe(
+        "Cluster",
+        needs="observe",
+        balancing="slow",
+        query=PARAMETERS,
+        responses={200: _RedundancyJson},
+    )
     async def get_redundancy(self, request: Request) -> HttpResponse:
         """Ask all nodes, and get the number of healthy, degraded and unavailable partitions."""
         lists_partitions = read_flag(read_query(request, PARAMETERS), "partitions")

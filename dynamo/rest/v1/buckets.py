@@ -104,12 +104,13 @@ class BucketsApi:
     @app.route("/v1/buckets", methods=["GET"])
     @describe("Buckets", needs="any key", balancing="repeat", responses={200: _BucketsJson})
     async def list_buckets(self, request: Request) -> HttpResponse:
-        """List the buckets."""
+        """List the buckets. The admin and observers see all of them."""
         read_query(request, NO_PARAMETERS)
+        is_observer = request.access.is_observer
         buckets = [
             bucket
             for bucket in await self.coordinator.list_buckets()
-            if permissions_of(request).can_see_bucket(bucket)
+            if is_observer or permissions_of(request).can_see_bucket(bucket)
         ]
         return json_response(_BucketsJson(await self._describe_buckets(request, buckets)))
 

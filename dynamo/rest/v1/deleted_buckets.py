@@ -59,7 +59,7 @@ class DeletedBucketsApi:
     app = ApiRoutes()
 
     @app.route("/v1/deleted-buckets", methods=["GET"])
-    @describe("Buckets", needs="admin", balancing="repeat", responses={200: _DeletedBucketsJson})
+    @describe("Buckets", needs="observe", balancing="repeat", responses={200: _DeletedBucketsJson})
     async def list_deleted_buckets(self, request: Request) -> HttpResponse:
         """List the deleted buckets that can be restored."""
         read_query(request, NO_PARAMETERS)

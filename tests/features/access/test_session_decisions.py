@@ -1,9 +1,10 @@
 """The pure decision for temporary credentials: session policies, role names and claims."""
 
 import pytest
+from msgspec.structs import replace
 
 from dynamo.features.access.rules.bucket_policy import parse_identity_policy
-from dynamo.features.access.rules.decision import decide, decide_list_buckets
+from dynamo.features.access.rules.decision import decide, decide_list_buckets, may_observe
 from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.access.rules.identity_policy import list_allow_statements
 from dynamo.features.access.rules.operation import Arguments, VerifiedSession
@@ -291,3 +292,18 @@ def test_a_proxy_does_not_open_the_list_of_buckets_for_a_session_of_an_imported_
         request = {**forwarded(), "may_be_proxy": may_be_proxy, "session": session(inside, listing)}
         asked = operation("ListAllMyBuckets", **request)
         assert decide_list_buckets(imported(listing), asked, [box()]).is_allowed != may_be_proxy
+
+
+def test_only_a_key_with_the_permission_observes_unless_a_policy_limits_it():
+    def observes(table, *, observe=True, **more):
+        table.keys["app"] = replace(table.keys["app"], observe=observe)
+        return may_observe(table, operation("ListAllMyBuckets", **more))
+
+    for table in (app(), app(OTHER), imported(OTHER), app(deny("GetObject", "*"))):
+        assert observes(table)
+        assert observes(table, session=session())
+        assert not observes(table, session=session(ALL))
+        assert not observes(table, key_id=None)
+        assert not observes(table, key_id="unknown")
+    assert not observes(app(ALL), observe=False)
+    assert not observes(app(ALL, deny("ListAllMyBuckets", "*")))

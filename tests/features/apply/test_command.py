@@ -370,3 +370,19 @@ def test_imported_policy_is_replaced_together_with_a_bucket_policy(app) -> None:
     app.assert_matches(PLAIN)
     app.apply(GUARDED)
     assert [app.can("PUT", f"/BUCKET/{folder}/x") for folder in "abc"] == [False, False, True]
+
+
+def test_permission_to_observe_is_given_exported_and_taken_away(app) -> None:
+    def can_observe() -> bool:
+        return app.cluster.rest("GET", "/v1/cluster", token=f"{app.key}.{SECRET}").status == 200
+
+    text = "keys: {KEY: {secret_env: APP_SECRET, observe: true}}"
+    assert "allow observe" in app.apply(text).stdout
+    assert can_observe()
+    app.assert_matches(text)
+    assert "observe: true" in app.run("apply --export").stdout
+    assert "does not name: observe" in app.apply("keys: {KEY: }").stderr
+    assert "disallow observe" in app.apply("keys: {KEY: {observe: false}}", "--dry-run").stdout
+    assert can_observe()
+    app.apply("keys: {KEY: {observe: false}}")
+    assert not can_observe()

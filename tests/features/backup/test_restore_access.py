@@ -11,7 +11,7 @@ from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.access.rules.statements import PolicyRequest
 from dynamo.features.backup.permissions import settings, statements
 from tests.features.backup.conftest import Operator
-from tests.features.backup.secured import Secured, statement
+from tests.features.backup.secured import SECRET, Secured, statement
 from tests.support.policies import verdict_of
 from tests.support.receiver import URL
 from tests.support.s3 import ADMIN, WITH_KEYS
@@ -286,3 +286,18 @@ def test_a_renamed_policy_decides_the_same_and_an_intersection_allows_no_more():
         for found, *both in zip(*(verdicts(p, "ab") for p in (common, first, second)), strict=True):
             assert found <= min(both)
             assert (found < 0) == (min(both) < 0)
+
+
+@pytest.mark.long
+def test_an_observer_is_restored_unless_the_permission_was_removed_since(site):
+    for key in ("app", "owner"):
+        site.admin("PUT", f"/v1/keys/{key}/observe", {"observe": True})
+    first = site.snapshot()
+    site.admin("PUT", "/v1/keys/owner/observe", {"observe": False})
+    site.s3.cluster.pass_time(2)
+    site.snapshot()
+    new = Secured(site)
+    assert "its permission to observe" in new.run(f"restore dir --as-of {first}").stderr
+    for key, status in (("app", 200), ("owner", 403)):
+        headers = {"Authorization": f"Bearer {key}.{SECRET}"}
+        assert new.send("GET", "/v1/cluster", b"", headers).status == status

@@ -18,6 +18,7 @@ from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.login import read_login, read_piped_line, store_login
 from dynamo.client.node_client import NodeClient, quote_segment
+from dynamo.client.node_release import lacks_observers
 from dynamo.client.paths import StoredPath
 from dynamo.features.access.commands.key_import import import_keys
 from dynamo.features.access.commands.key_lookup import (
@@ -100,6 +101,14 @@ with_secret = click.option(
 )
 
 
+with_observe_option = click.option(
+    "--observe",
+    is_flag=True,
+    help="Allow seeing the cluster's status, metrics, requests and audit log. These show the "
+    "names of buckets, files and keys, but no content or secret.",
+)
+
+
 @click.group(cls=AliasGroup)
 def command() -> None:
     """Manage access keys and their permissions."""
@@ -126,6 +135,7 @@ def _read_expiry(text: str, now: float) -> str:
 @click.argument("name")
 @with_grant_options
 @click.option("--create-buckets", is_flag=True, help="Allow the key to create and own buckets.")
+@with_observe_option
 @click.option("--expires", metavar="TIME", help="Expiry of the key, such as 90d or 2027-01-31.")
 @click.option("--email", default="", help="Email address that identifies the key in S3 ACLs.")
 @click.option("--id", "key_id", help="Use this key ID instead of a random one.")
@@ -141,6 +151,7 @@ def make(
     session: Session,
     name: str,
     create_buckets: bool,
+    observe: bool,
     expires: str | None,
     email: str,
     key_id: str | None,
@@ -155,7 +166,8 @@ def make(
     grants = list(_read_grants(rights))
     _check_new_key(client, name, key_id, grants, raw_prefix)
     body: dict[str, Any] = {"name": name, "create_buckets": create_buckets}
-    options = {"email": email or None, "expires": expires_at, "secret": secret}
+    options: dict[str, Any] = {"email": email or None, "expires": expires_at, "secret": secret}
+    options["observe"] = observe or None
     body |= {field: value for field, value in options.items() if value is not None}
     if key_id is not None:
         body |= {"id": key_id, "reuse_id": reuse_id}
@@ -164,6 +176,8 @@ def make(
     quoted_id = shlex.quote(new_key["id"])
     try:
         _add_grants(client, new_key["id"], grants, raw_prefix)
+        if observe and not new_key["observe"]:  # The key existed, with this ID and secret.
+            _set_observe(client, new_key["id"], observe=True)
     except Failure as failure:
         advice = f"The key is not usable. `dynamo key rm {quoted_id}` removes it."
         if secret is not None:
@@ -182,8 +196,24 @@ def make(
             "on all nodes.",
             err=True,
         )
-    if not (grants or create_buckets or reuse_id):
+    if observe:
+        _warn_of_older_nodes(client)
+    elif not (grants or create_buckets or reuse_id):
         _suggest_permissions(quoted_id)
+
+
+def _set_observe(client: NodeClient, key_id: str, *, observe: bool) -> None:
+    client.request("PUT", f"/v1/keys/{quote_segment(key_id)}/observe", body={"observe": observe})
+
+
+def _warn_of_older_nodes(client: NodeClient) -> None:
+    with suppress(Failure):  # The permission was given in any case.
+        members = client.fetch_cluster().json()["members"]
+        if names := [m["name"] for m in members if lacks_observers(m["version"] or "")]:
+            warn(
+                f"Upgrade {escape_control_chars(render_names(names))}. An older release refuses "
+                "observers, and removes the permission if it changes or rotates the key."
+            )
 
 
 def _suggest_permissions(quoted_id: str) -> None:
@@ -289,16 +319,22 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
 @command.command("allow")
 @click.argument("key")
 @with_grant_options
+@with_observe_option
 @with_cluster
-def allow(session: Session, key: str, raw_prefix: bool, **rights: tuple[str]) -> None:
+def allow(
+    session: Session, key: str, observe: bool, raw_prefix: bool, **rights: tuple[str]
+) -> None:
     """Grant permissions to a key. KEY is its name or its id."""
     grants = list(_read_grants(rights))
-    if not grants:
+    if not (grants or observe):
         raise click.UsageError("Specify a permission, such as --read photos.")
     client = session.client()
     access_key = find_key(client, key)
     if not raw_prefix:
         _require_folders(grants, access_key)
+    if observe:
+        _set_observe(client, access_key["id"], observe=True)
+        _warn_of_older_nodes(client)
     _add_grants(client, access_key["id"], grants, raw_prefix)
     if access_key.get("policy"):
         click.echo("The key's policy may still deny access. See `dynamo key check`.", err=True)
@@ -306,34 +342,36 @@ def allow(session: Session, key: str, raw_prefix: bool, **rights: tuple[str]) ->
 
 @command.command("disallow")
 @click.argument("key")
-@click.argument("place", type=STORED_PATH, metavar="BUCKET[/PREFIX]")
+@click.argument("place", type=STORED_PATH, metavar="[BUCKET[/PREFIX]]", required=False)
+@click.option("--observe", is_flag=True, help="Remove the permission to observe the cluster.")
 @with_accounts_option
 @with_cluster
-def disallow(session: Session, key: str, place: str, includes_accounts: bool) -> None:
-    """Remove a key's grants in a bucket.
+def disallow(
+    session: Session, key: str, place: str | None, observe: bool, includes_accounts: bool
+) -> None:
+    """Remove a key's grants in a bucket, or its permission to observe.
 
     With a prefix, remove only the grants for that prefix. '*' removes the grants that apply to all
-    buckets.
+    buckets. A key always owns the buckets that it has created, and the first key also owns those
+    that the admin token creates.
     """
+    if place is None and not observe:
+        raise click.UsageError("Specify a bucket, or --observe.")
+    path = None if place is None else parse_path(place)
     client = session.client()
-    path = parse_path(place)
-    query = {"prefix": path.key} if path.key else None
     keys = fetch_keys(client)
     key_id = select_key(keys, key)["id"]
     accounts = list_service_accounts(keys, key_id)
     for grantee_id in (key_id, *(account["id"] for account in accounts if includes_accounts)):
-        client.request("DELETE", _grants_path(client, path.bucket, grantee_id), query)
-    # Show the remaining grants: a mistyped prefix removes nothing, and a bucket's creator stays its
-    # owner.
+        if observe:
+            _set_observe(client, grantee_id, observe=False)
+        if path is not None:
+            query = {"prefix": path.key} if path.key else None
+            client.request("DELETE", _grants_path(client, path.bucket, grantee_id), query)
+    if path is None:
+        return
     access_key = find_key(client, key_id)
-    remaining_grants = [right for right in access_key["rights"] if right["bucket"] == path.bucket]
-    if rights := ", ".join(
-        describe_grants({**access_key, "rights": remaining_grants, "create_buckets": False})
-    ):
-        click.echo(
-            f"The key still has these grants in the bucket: {escape_control_chars(rights)}",
-            err=True,
-        )
+    _report_remaining_grants(client, access_key, path.bucket)
     if access_key.get("policy"):
         click.echo("The key's policy may still allow access. See `dynamo key check`.", err=True)
     if includes_accounts:
@@ -341,6 +379,26 @@ def disallow(session: Session, key: str, place: str, includes_accounts: bool) ->
         warn_of_accounts(session, key_id, accounts, state, "See `dynamo key check`.")
     else:
         warn_of_accounts(session, key_id, accounts, "keep their permissions")
+
+
+def _report_remaining_grants(client: NodeClient, key: Json, bucket: str) -> None:
+    """A mistyped prefix removes nothing, and nothing removes the ownership of a bucket."""
+    grants = [right for right in key["rights"] if right["bucket"] == bucket]
+    path = f"/v1/buckets/{quote_segment(bucket)}/keys"
+    if grants and client.request("GET", path).json()["owner"] == key["id"]:
+        warn(
+            f"The key still has full access to {escape_control_chars(bucket)}, because it owns the "
+            "bucket. A key owns the buckets that it has created, and the first key also those of "
+            "the admin token. To end its access, give its clients another key, and run `dynamo "
+            f"key rm {escape_control_chars(shlex.quote(key['id']))}`."
+        )
+    elif rights := ", ".join(
+        describe_grants({**key, "rights": grants, "create_buckets": False, "observe": False})
+    ):
+        click.echo(
+            f"The key still has these grants in the bucket: {escape_control_chars(rights)}",
+            err=True,
+        )
 
 
 @command.command("rm")

@@ -51,6 +51,8 @@ def describe_grants(key: Json) -> Iterable[str]:
         yield f"{right['right']} {right['bucket']}/{right['prefix'] or ''}"
     if key["create_buckets"]:
         yield "create buckets"
+    if key.get("observe"):
+        yield "observe"
 
 
 def warn_if_open(client: NodeClient) -> None:

@@ -113,6 +113,23 @@ def decide_list_buckets(
     return next((visibility for visibility in decisions if visibility.is_allowed), decision)
 
 
+def may_observe(table: AccessTable, listing: AccessOperation) -> bool:
+    """Return True if a key may see the state of the cluster. `listing` is its `ListAllMyBuckets`.
+
+    No policy can allow this. A Deny of `listing` refuses it, and so does any session policy, since
+    such credentials are made for others.
+    """
+    if not has_observe_permission(table, listing.key_id):
+        return False
+    if listing.session is not None and listing.session.policy:
+        return False
+    return not decide(table, listing).is_explicit_deny
+
+
+def has_observe_permission(table: AccessTable, key_id: str | None) -> bool:
+    return key_id in table.keys and table.keys[key_id].observe
+
+
 def _split_by_sender(operation: AccessOperation) -> list[AccessOperation]:
     """Return the operation as its peer's own and, if that may be a proxy, as its client's."""
     if not operation.may_be_proxy:

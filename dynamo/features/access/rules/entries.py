@@ -108,6 +108,9 @@ class StoredKey(msgspec.Struct, frozen=True, array_like=True):
     service_account: ServiceAccount | None = None
     """Read it with `find_service_account`. Some accounts name their user only in `policy`."""
 
+    observe: bool = False
+    """True if the key may see the state of the cluster (`decision.may_observe`)."""
+
     def find_service_account(self, key_id: str) -> ServiceAccount | None:
         user = self.policy.minio_user if self.policy else ""
         return self.service_account or (None if user in ("", key_id) else ServiceAccount(user))
@@ -159,8 +162,9 @@ def parse_grant_entry_name(name: str) -> Right | None:
 
 
 def encode_key(key: StoredKey) -> bytes:
-    is_restricted = key.policy is not None or key.is_disabled
-    return (RESTRICTED_KEY if is_restricted else b"") + msgspec.msgpack.encode(key)
+    # A merge of two clusters distrusts the marked keys, which need no grant to reach a bucket.
+    is_marked = key.policy is not None or key.is_disabled or key.observe
+    return (RESTRICTED_KEY if is_marked else b"") + msgspec.msgpack.encode(key)
 
 
 def decode_key(data: bytes) -> StoredKey:

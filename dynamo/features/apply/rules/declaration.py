@@ -171,6 +171,7 @@ BUCKET_SETTINGS = (*_BUCKET_OPTIONS, *_BUCKET_DOCUMENTS, *READERS)
 _KEY_OPTIONS: dict[str, _Option] = {
     "name": ({}, _read_name),
     "create_buckets": (SWITCH, None),
+    "observe": (SWITCH, None),
     "expires": ({"never": None, "none": None}, _read_expiry),
     "revoked": (SWITCH, None),
     "secret_optional": (SWITCH, None),

@@ -155,7 +155,7 @@ def _format_key(key: Json) -> Json:
     rights = [grant for grant in key["rights"] if grant["bucket"] != ALL_BUCKETS]
     grants = sorted(set(list_grants({**key, "rights": rights})))
     policy = read_key_policy(key)
-    fields = {"create_buckets": key["create_buckets"], "expires": key["expires"]}
+    fields = {name: key.get(name) for name in ("create_buckets", "observe", "expires")}
     for right in RIGHTS:
         fields[right] = [_format_grant(grant) for grant in grants if grant.right == right]
     fields["policy"] = policy != OPAQUE_POLICY and policy

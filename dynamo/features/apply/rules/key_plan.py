@@ -38,6 +38,11 @@ from dynamo.features.apply.rules.steps import (
 )
 from dynamo.text.phrases import render_names
 
+_OWNERSHIP = (
+    "until the key is revoked, it owns the buckets that it has created, and the first key also "
+    "those of the admin token"
+)
+
 
 @attrs.frozen
 class KeyPlanner:
@@ -83,6 +88,7 @@ class KeyPlanner:
         plan.warnings += _review_policy(key, existing)
         self._plan_expiry(plan, key, existing)
         self._plan_grants(plan, key, existing)
+        plan.steps += _plan_observe(key, existing)
 
     def _plan_creation(self, key: Entry) -> Iterator[Step]:
         document = key.settings.get("policy")
@@ -147,12 +153,12 @@ class KeyPlanner:
             existing = {**existing, "policy": None}
         extras = [
             f"expires {existing[name]}" if name == "expires" else name
-            for name in ("policy", "create_buckets", "expires")
+            for name in ("policy", "create_buckets", "observe", "expires")
             if existing.get(name) and name not in key.settings
         ]
         for grant in (grant for grant in old_grants if grant not in new_grants):
             if grant.right == "owner" and self.state.creators.get(grant.bucket) == key.name:
-                extras.append(f"{grant} (it has created that bucket, and owns it for good)")
+                extras.append(f"{grant} ({_OWNERSHIP})")
             elif is_covered(key, grant, self.named_buckets):
                 is_early = grant.bucket == ALL_BUCKETS and self.new_buckets
                 phase = Phase.REVOCATIONS if is_early else Phase.RESTRICTIONS
@@ -169,6 +175,14 @@ class KeyPlanner:
             if any(grant in extras for grant in map(str, old_grants)):
                 message += f" `dynamo key disallow {quote(key.name)} BUCKET` removes grants."
             plan.warnings.append(Note(key.source.line, message))
+
+
+def _plan_observe(key: Entry, existing: Json) -> Iterator[Step]:
+    was_observer = bool(existing.get("observe"))
+    if (observe := key.settings.get("observe", was_observer)) != was_observer:
+        phase, action = (Phase.PERMISSIONS, "allow") if observe else (Phase.REVOCATIONS, "disallow")
+        path = make_path("keys", key.name, "observe")
+        yield Step(phase, key, [Change(f"{action} observe")], "PUT", path, {"observe": observe})
 
 
 def _plan_new_grant(plan: Plan, key: Entry, grant: Grant) -> None:

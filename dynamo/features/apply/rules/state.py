@@ -36,7 +36,7 @@ class State:
     """The API's error code for each declared key that cannot have its declared secret."""
 
     creators: Mapping[str, str] = attrs.field(factory=dict)
-    """The key that has created a bucket, for those whose ownership the file would remove."""
+    """The permanent owner of a bucket, for those whose ownership the file would remove."""
 
     named_keys: Mapping[str, list[str]] = attrs.field(factory=dict)
     """For an entry without a secret whose ID was never used, the other keys with that name.

@@ -195,6 +195,7 @@ def _restrict_key(key: StoredKey, limit: StoredKey) -> StoredKey:
         key,
         expires_ms=min(expiries, default=None),
         create_buckets=key.create_buckets and limit.create_buckets,
+        observe=key.observe and limit.observe,
         is_disabled=key.is_disabled or limit.is_disabled,
         policy=intersect_key_policies(key.policy, limit.policy),
     )

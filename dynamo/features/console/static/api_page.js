@@ -11,7 +11,7 @@ export const title = "API";
 
 const PLACES = {path: "Path", query: "Query", header: "Headers"};
 /** Labels of the security schemes. An access key has three schemes; only the first is listed. */
-const CREDENTIALS = {accessKey: "an access key", adminToken: "the admin token", metricsToken: "the metrics token"};
+const CREDENTIALS = {accessKey: "an access key", adminToken: "the admin token", metricsToken: "the metrics token", observerKey: "an observer's key"};
 
 let description = null;
 let operations = [];

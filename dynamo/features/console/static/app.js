@@ -11,7 +11,7 @@ import {demoBar} from "./demo_bar.js";
 import {drawWith, redraw} from "./drawing.js";
 import {lostNode, seenBy} from "./serving_node.js";
 import {searchField} from "./search_field.js";
-import {openSession, seesCluster, session} from "./session.js";
+import {managesCluster, openSession, seesCluster, session} from "./session.js";
 import {isPublic, visitor} from "./user_menu.js";
 
 export {redraw};
@@ -27,14 +27,8 @@ const PAGES = {
   api: () => import("./api_page.js"),
   login: () => import("./login_page.js"),
 };
-/** The menu entries for each kind of user. */
-const MENU = {
-  everybody: [["", "Cluster"], ["files", "Files"], ["activity", "Activity"], ["audit", "Audit"], ["api", "API"]],
-  admin: [["", "Cluster"], ["files", "Files"], ["keys", "Keys"], ["activity", "Activity"], ["audit", "Audit"], ["api", "API"]],
-  key: [["files", "Files"], ["api", "API"]],
-  nobody: [],
-};
-/** Pages that do not need the admin token. */
+const MENU = [["", "Cluster"], ["files", "Files"], ["keys", "Keys"], ["activity", "Activity"], ["audit", "Audit"], ["api", "API"]];
+/** Pages that every access key may open. */
 const OF_FILES = ["files", "settings", "where"];
 /** The menu entry to highlight for pages that have none of their own. */
 const ABOVE = {node: "", where: "files", settings: "files"};
@@ -71,6 +65,7 @@ async function load(name) {
 function pageToShow() {
   const [asked, ...path] = parts();
   const name = Object.hasOwn(PAGES, asked) && asked !== "login" ? asked : "";
+  if (name === "keys" && seesCluster() && !managesCluster()) return ["", []];
   if (seesCluster() || name === "api") return [name, path];
   if (session.client === "key") return OF_FILES.includes(name) ? [name, path] : ["files", []];
   return name === "files" && isPublic(path[0]) ? [name, path] : ["login", []];
@@ -105,8 +100,13 @@ function drawStart() {
 /** The logo, inlined so that it inherits the page's colour. */
 const icon = html`<svg viewBox="0 0 32 32" width="22" height="22" aria-hidden="true"><circle cx="16" cy="16" r="11"></circle></svg>`;
 
+function isInMenu([name]) {
+  if (name === "keys") return session.hasToken;
+  return seesCluster() || (session.client === "key" && ["files", "api"].includes(name));
+}
+
 function header(here) {
-  const pages = MENU[session.hasToken ? "admin" : session.client];
+  const pages = MENU.filter(isInMenu);
   const link = ([name, text]) =>
     html`<a href=${`#/${name}`} aria-current=${name === here ? "page" : name === ABOVE[here] ? "true" : "false"}>${text}</a>`;
   return html`<header>

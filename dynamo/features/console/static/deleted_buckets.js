@@ -4,7 +4,7 @@ import {get, send} from "./api.js";
 import {openDialog} from "./dialog.js";
 import {readable} from "./file_names.js";
 import {duration, size, time} from "./format.js";
-import {seesCluster} from "./session.js";
+import {managesCluster, seesCluster} from "./session.js";
 
 const PATH = "v1/deleted-buckets";
 const SHOWN = 100;
@@ -20,7 +20,7 @@ export async function loadDeletedBuckets() {
 export function undoHint() {
   if (!retained) return "Only an administrator may be able to restore the bucket, for a limited time.";
   if (!retained.grace_seconds) return "This cannot be undone.";
-  return `You can restore the bucket for ${duration(retained.grace_seconds)}, unless disk space runs low.`;
+  return `${managesCluster() ? "You" : "An administrator"} can restore the bucket for ${duration(retained.grace_seconds)}, unless disk space runs low.`;
 }
 
 function confirmAction({name, id}, action, changed) {
@@ -44,11 +44,11 @@ export function deletedBucketsCard(changed) {
   if (!retained?.buckets.length) return nothing;
   return html`<section class="card" aria-label="Deleted buckets"><h2>Deleted buckets</h2><table class="stacked">
     <thead><tr><th>Name</th><th class="number">Size</th><th class="number wide">Deleted</th>
-      <th class="number wide">Kept until</th><th class="number">Actions</th></tr></thead>
+      <th class="number wide">Kept until</th>${managesCluster() ? html`<th class="number">Actions</th>` : nothing}</tr></thead>
     <tbody>${retained.buckets.slice(0, SHOWN).map(bucket => html`<tr>
       <th scope="row"><bdi>${readable(bucket.name)}</bdi></th><td class="number">${size(bucket.bytes)}</td>
       <td class="number wide dim" data-label="Deleted">${time(bucket.deleted)}</td><td class="number wide dim" data-label="Kept until">${time(bucket.expires)}</td>
-      <td class="number"><button class="quiet" @click=${() => confirmAction(bucket, "undelete", changed)}>Restore</button>
-        <button class="quiet" @click=${() => confirmAction(bucket, "purge", changed)}>Purge</button></td></tr>`)}</tbody>
+      ${managesCluster() ? html`<td class="number"><button class="quiet" @click=${() => confirmAction(bucket, "undelete", changed)}>Restore</button>
+        <button class="quiet" @click=${() => confirmAction(bucket, "purge", changed)}>Purge</button></td>` : nothing}</tr>`)}</tbody>
   </table>${retained.buckets.length > SHOWN ? html`<p class="dim"><code>dynamo bucket ls --deleted</code> lists the rest.</p>` : nothing}</section>`;
 }

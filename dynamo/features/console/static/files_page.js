@@ -12,7 +12,7 @@ import {foldersTo, linkTo, readable, readLink, shortName} from "./file_names.js"
 import {fileTable} from "./file_table.js";
 import {upload} from "./file_tasks.js";
 import {askFor} from "./login_fields.js";
-import {foldersIn, homeFolder, may, mayMakeBuckets, session} from "./session.js";
+import {foldersIn, homeFolder, may, mayMakeBuckets, seesCluster, session} from "./session.js";
 
 export const title = "Files";
 
@@ -84,13 +84,13 @@ function ownFolders(bucket, open) {
 }
 
 /**
- * Return true if only the admin token can access a bucket. A key without grants may still read
- * through a policy.
+ * Return true if the user sees a bucket only as the admin or as an observer. A key without grants
+ * may still read through a policy.
  */
 function isClosed(bucket) {
   if (session.client === "admin") return true;
   const hasRight = session.key?.rights.some(found => found.bucket === bucket);
-  return session.hasToken && !hasRight && listing.bucket === bucket && listing.error?.code === "access_denied";
+  return seesCluster() && !hasRight && listing.bucket === bucket && listing.error?.code === "access_denied";
 }
 
 function letMyKeyIn(bucket) {
@@ -103,14 +103,15 @@ function letMyKeyIn(bucket) {
   });
 }
 
-/** Return a bucket as the admin token shows it: with its properties, and without its files. */
+/** Return a bucket as the admin and observers see it: with its properties, and without its files. */
 function manage(bucket) {
   return html`<div class="files" data-shows="folder">${head(bucket, "")}
     <div class="columns"><div class="side">${bucketList(bucket)}${bucketCard(bucket)}</div>
       <section class="card list" aria-label="Files"><div class="empty">
         <p><b>${session.key ? "Your key may not read this bucket." : "The admin token cannot access files."}</b></p>
-        <p class="dim">You can change this bucket, and choose who may use it. Its files need an access key that may read them.</p>
-        ${session.key ? html`<button class="main" @click=${() => letMyKeyIn(bucket)}>Let my key use it…</button>`
+        <p class="dim">${session.hasToken ? "You can change this bucket, and choose who may use it." : "Observers see the name and the size of a bucket."}
+          Its files need an access key that may read them.</p>
+        ${!session.hasToken ? nothing : session.key ? html`<button class="main" @click=${() => letMyKeyIn(bucket)}>Let my key use it…</button>`
           : html`<button class="main" @click=${() => askFor("key")}>Add an access key…</button>`}</div></section>
     </div></div>`;
 }
@@ -121,7 +122,7 @@ function start() {
   if (!buckets.list) return html`<p class="empty late dim">Reading the buckets…</p>`;
   if (buckets.list.length) return bucketTable();
   return html`<div class="empty">
-    <p><b>There are no buckets ${session.client === "key" && !session.hasToken ? "for this key" : "yet"}.</b></p>
+    <p><b>There are no buckets ${session.client === "key" && !seesCluster() ? "for this key" : "yet"}.</b></p>
     <p class="dim">${mayMakeBuckets() ? "Files are kept in buckets. Create one, and drop your files into it."
       : "Ask somebody with the admin token, or the owner of a bucket, to let this key use one."}</p>
   </div>`;

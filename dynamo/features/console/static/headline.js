@@ -6,6 +6,7 @@ import {withSigns} from "./file_names.js";
 import {count, duration, names, percent, size} from "./format.js";
 import {askMember} from "./node_requests.js";
 import {planChange} from "./ring_change.js";
+import {managesCluster} from "./session.js";
 
 const RANKS = ["bad", "warn", "note"];
 /** The SVG path of each severity's icon. */
@@ -81,6 +82,7 @@ function manyDown(away) {
 }
 
 function withAction(found) {
+  if (!managesCluster()) return found;
   if (found.code === "node_away") {
     return {...found, action: html`<button @click=${() => planChange("remove", found.about)}>Remove or replace…</button>`};
   }
@@ -115,7 +117,7 @@ function change() {
   const time = left == null ? "" : `, about ${duration(left)} left`;
   const stay = () => askMember(cluster.node, "POST", "v1/cluster/leave", {cancel: true});
   return {
-    action: leaving.includes(cluster.node) ? html`<button @click=${stay}>Keep ${cluster.node}</button>` : nothing,
+    action: managesCluster() && leaving.includes(cluster.node) ? html`<button @click=${stay}>Keep ${cluster.node}</button>` : nothing,
     quiet: true, severity: "note", says: `${who}: ${done}${time}.`,
     means: `All files stay readable and writable. ${size(bytes)} moved.`,
   };

@@ -13,6 +13,7 @@ const DAY_MS = 86400000;
 const ENDS = [["", "never"], ["1", "tomorrow"], ["30", "in 30 days"], ["90", "in 90 days"], ["365", "in a year"]];
 const OVERLAPS = [["0", "immediately"], ["3600", "in an hour"], ["86400", "in a day"]];
 const MAY = [["read write", "read and write"], ["read", "only read"], ["write", "only write"], ["owner", "own the bucket"]];
+export const OBSERVES = "It may observe the cluster: its state and audit log, with all names but no content";
 
 const options = list => list.map(([value, text]) => html`<option value=${value}>${text}</option>`);
 
@@ -27,15 +28,16 @@ export function makeKey(buckets, keys, changed) {
       ${buckets.length ? html`<label>Bucket <select name="bucket"><option value="">none yet</option>${buckets.map(name => html`<option>${name}</option>`)}</select></label>` : nothing}
       ${fields.bucket ? html`<label>It may <select name="may">${options(MAY)}</select></label>` : nothing}
       <label class="check"><input type="checkbox" name="makes" ?checked=${!buckets.length}> It may create buckets, and owns them</label>
+      <label class="check"><input type="checkbox" name="observes"> ${OBSERVES}</label>
       <label>Expires <select name="ends">${options(ENDS)}</select></label>
       <details><summary>Choose its id and secret</summary>
         <label>Id <input name="key_id" autocomplete="off" spellcheck="false" placeholder="random"></label>
         <label>Secret <input name="secret" type="password" autocomplete="new-password" placeholder="random"></label>
         <label class="check"><input type="checkbox" name="reuses_id"> Reuse the id of a revoked key, and inherit its buckets</label></details>`,
-    act: async ({name, bucket, may = "read write", makes, ends, key_id: id, secret, reuses_id: reusesId}) => {
+    act: async ({name, bucket, may = "read write", makes, observes, ends, key_id: id, secret, reuses_id: reusesId}) => {
       if (keys.some(key => key.name === name.trim())) throw new Error("A key has this name already. Choose another one.");
       const expires = ends ? new Date(Date.now() + ends * DAY_MS).toISOString() : null;
-      const key = await post("v1/keys", {name: name.trim(), expires, create_buckets: Boolean(makes), id: id.trim() || null, secret: secret || null, reuse_id: Boolean(reusesId)});
+      const key = await post("v1/keys", {name: name.trim(), expires, create_buckets: Boolean(makes), ...observes && {observe: true}, id: id.trim() || null, secret: secret || null, reuse_id: Boolean(reusesId)});
       let error = "";
       try {
         for (const right of bucket ? may.split(" ") : []) await post(`${pathOf(bucket)}/keys/${encodeURIComponent(key.id)}`, {right}, "PUT");

@@ -1,9 +1,9 @@
 // The Keys page: the access keys of the cluster, and what each of them may do.
 import {html, nothing} from "./vendor/lit-html.js";
-import {get} from "./api.js";
+import {get, post} from "./api.js";
 import {redraw} from "./drawing.js";
 import {day, names} from "./format.js";
-import {askToRevoke, askToRotate, makeKey} from "./key_dialogs.js";
+import {OBSERVES, askToRevoke, askToRotate, makeKey} from "./key_dialogs.js";
 import {keyPolicy} from "./key_policy.js";
 import {keyPermissions} from "./key_permissions.js";
 import {accountLabel, accountsOf, nameAccounts} from "./service_accounts.js";
@@ -87,7 +87,7 @@ function lastUse({last_use: {status, hour, unused_since: since} = {}}) {
 }
 
 /** Return what a key may do, in a few words. */
-function sumUp({rights, in_all_buckets: everywhere, create_buckets: makes, policy, disabled}) {
+function sumUp({rights, in_all_buckets: everywhere, create_buckets: makes, observe, policy, disabled}) {
   if (disabled) return html`<span class="warn">disabled by an import</span>`;
   const held = new Map();
   for (const {bucket, prefix, right} of [...everywhere.map(each => ({...each, bucket: "all buckets"})), ...rights]) {
@@ -100,9 +100,22 @@ function sumUp({rights, in_all_buckets: everywhere, create_buckets: makes, polic
     return places.length ? [`${verb} ${names(places, 4)}`] : [];
   });
   if (makes) said.push("creates buckets");
+  if (observe) said.push("observes the cluster");
   if (policy) said.push(said.length ? "subject to its policy" : "what its policy allows");
   if (policy?.session) said.push("limited by a session policy");
   return said.length ? said.join(", ") : html`<span class="dim">nothing yet</span>`;
+}
+
+/** Change the permission to observe. The checkbox changes only when the node reports the new state. */
+async function setObserve(event, {id, observe}) {
+  event.preventDefault();
+  try {
+    await post(`v1/keys/${encodeURIComponent(id)}/observe`, {observe: !observe}, "PUT");
+    await read();
+  } catch (error) {
+    known.error = error.message;
+    redraw();
+  }
 }
 
 function details(key) {
@@ -120,6 +133,7 @@ function details(key) {
       <div><dt>Creates buckets</dt><dd>${key.create_buckets ? "yes, and owns them" : key.policy ? "if its policy allows it" : "no"}</dd></div>
       <div><dt>Expires</dt><dd>${ends(key)}</dd></div>
       <div><dt>Last used</dt><dd>${lastUse(key)}</dd></div></dl>
+    <label class="check"><input type="checkbox" .checked=${Boolean(key.observe)} @click=${event => setObserve(event, key)}> ${OBSERVES}</label>
     ${keyPermissions({...key, accounts}, known.buckets ?? [], read)}
     ${keyPolicy(key, accounts, read)}
     <div class="links"><button @click=${() => askToRotate(key, accounts)}>New secret…</button><button @click=${() => askToRevoke(key, accounts, revoked)}>Revoke…</button></div>

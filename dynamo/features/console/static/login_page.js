@@ -33,7 +33,7 @@ export function show() {
     <h1>Log in</h1>
     ${issuers.map(name => html`<button type="button" class="main" aria-disabled=${form.isBusy} @click=${() => attempt(() => startSignIn(name))}>Continue with ${name}</button>`)}
     ${issuers.length ? html`${notice}<p class="divider dim">or</p>` : nothing}
-    <p class="dim">Enter an access key to work with files, the admin token to manage the cluster, or both.
+    <p class="dim">Enter an access key to work with files or to observe, the admin token to manage the cluster, or both.
       The log of the first node says where to find one of each.</p>
     ${keyFields()}
     <p class="divider dim">and / or</p>

@@ -8,6 +8,7 @@ import {disksCard} from "./node_disks.js";
 import {askNode, backgroundWork, repairState} from "./node_tasks.js";
 import {planChange} from "./ring_change.js";
 import {consoleOf} from "./serving_node.js";
+import {managesCluster} from "./session.js";
 
 export const title = "Node";
 const ASK_MS = 2000;
@@ -48,6 +49,7 @@ export function show([name]) {
 /** Return the buttons that change the ring. */
 function changes(member) {
   const {name, role} = member;
+  if (!managesCluster()) return nothing;
   if (isDown(member)) return html`<button @click=${() => planChange("remove", name)}>Remove or replace…</button>`;
   if (role !== "active" || cluster.members.length < 2) return nothing;
   return html`<button @click=${() => planChange("leave", name)}>Decommission…</button>`;

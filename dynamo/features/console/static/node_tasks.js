@@ -4,6 +4,7 @@ import {cluster, now} from "./cluster_state.js";
 import {redraw} from "./drawing.js";
 import {count, duration, percent} from "./format.js";
 import {askMember} from "./node_requests.js";
+import {managesCluster} from "./session.js";
 
 const WORDS = {
   handoff: "Hinted handoff",
@@ -67,7 +68,7 @@ export function backgroundWork() {
     <div class="card-head"><h2 id="work-title">Background work</h2>
       <span class="dim">may use ${percent(admission.share)} of the time now</span></div>
     ${told.error ? html`<p class="notice bad" role="alert">${told.error}</p>` : nothing}
-    <table class="work"><thead><tr><th>Task</th><th>State</th><th class="number">Left</th><th><span class="unseen">Change</span></th></tr></thead>
+    <table class="work"><thead><tr><th>Task</th><th>State</th><th class="number">Left</th>${managesCluster() ? html`<th><span class="unseen">Change</span></th>` : nothing}</tr></thead>
       <tbody>${inOrder(tasks).map(task)}</tbody></table>
   </section>`;
 }
@@ -85,7 +86,7 @@ function task({name, state, left, seconds_left: seconds}) {
   const label = paused ? "Resume" : "Pause";
   return html`<tr><th scope="row">${WORDS[name] ?? name}</th><td class=${paused ? "warn" : "dim"}>${state}</td>
     <td class="number dim">${left ? `${count(left)}${seconds ? `, ${duration(seconds)}` : ""}` : "–"}</td>
-    <td class="number"><button class=${paused ? "main" : "quiet"} aria-label=${`${label}: ${WORDS[name] ?? name}`} @click=${() => change(name, verb)}>${label}</button></td></tr>`;
+    ${managesCluster() ? html`<td class="number"><button class=${paused ? "main" : "quiet"} aria-label=${`${label}: ${WORDS[name] ?? name}`} @click=${() => change(name, verb)}>${label}</button></td>` : nothing}</tr>`;
 }
 
 async function change(name, verb) {

@@ -23,6 +23,8 @@ export const session = {
   folders: [],
   /** Whether the key may create buckets. */
   may_create_buckets: false,
+  /** Whether the key may observe the cluster at this address. */
+  may_observe: false,
   /** The end of the temporary credentials, or null. */
   expires: null,
   /** The S3 endpoint, or null. */
@@ -47,7 +49,7 @@ const stored = () => JSON.parse(sessionStorage.getItem(CREDENTIAL) ?? "{}");
 
 const askAs = (credential, path = "v1/access") => get(path, {headers: credential ? {Authorization: `Bearer ${credential}`} : {}});
 
-const permissionsOf = ({key, folders = [], may_create_buckets}) => ({key, folders, may_create_buckets});
+const permissionsOf = ({key, folders = [], may_create_buckets, may_observe}) => ({key, folders, may_create_buckets, may_observe});
 
 /** Return the user that has these credentials. */
 async function identify({key, token}) {
@@ -86,7 +88,10 @@ export function temporaryCredentials() {
 export async function readPermissions() {
   if (session.client !== "key") return;
   const access = await askAs(stored().key);
-  if (access.client === session.client) Object.assign(session, permissionsOf(access));
+  if (access.client !== session.client) return;
+  const sawCluster = seesCluster();
+  Object.assign(session, permissionsOf(access));
+  if (seesCluster() && !sawCluster) opened();
 }
 
 /** If `isBusy()` when a log-in ends, keep the page, and call `resume` when somebody has logged in again. */
@@ -139,10 +144,13 @@ export function logOut(reason = "") {
   location.reload();
 }
 
-/** Return true if the user may see the cluster: its nodes, its state and its keys. */
-export const seesCluster = () => session.client === "everybody" || session.hasToken;
+/** Return true if the user may change the cluster, its buckets and its keys. */
+export const managesCluster = () => session.client === "everybody" || session.hasToken;
 
-export const mayMakeBuckets = () => seesCluster() || Boolean(session.may_create_buckets);
+/** Return true if the user may see the cluster: its nodes, its state and its audit log. */
+export const seesCluster = () => managesCluster() || Boolean(session.may_observe);
+
+export const mayMakeBuckets = () => managesCluster() || Boolean(session.may_create_buckets);
 
 export const foldersIn = bucket => session.folders.filter(folder => folder.bucket === bucket);
 
@@ -167,7 +175,7 @@ export function may(right, bucket, name = "") {
 
 /** Return true if the user may change a bucket's properties and permissions. */
 export function owns(bucket) {
-  return seesCluster() || rightsIn(bucket).some(found => found.right === "owner");
+  return managesCluster() || rightsIn(bucket).some(found => found.right === "owner");
 }
 
 const rightsIn = bucket => (session.key ? [...session.key.in_all_buckets, ...session.key.rights.filter(found => found.bucket === bucket)] : []);
@@ -179,6 +187,6 @@ onRefusal(error => {
   // Reloading the page would lose the pending uploads.
   sessionStorage.removeItem(CREDENTIAL);
   authorize({});
-  Object.assign(session, {client: "nobody", hasToken: false, key: null, folders: [], error: error.message});
+  Object.assign(session, {client: "nobody", hasToken: false, may_observe: false, key: null, folders: [], error: error.message});
   redraw();
 });

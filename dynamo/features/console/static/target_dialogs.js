@@ -4,7 +4,7 @@ import {html, nothing} from "./vendor/lit-html.js";
 import {pathOf, post, send} from "./api.js";
 import {openDialog} from "./dialog.js";
 import {readable} from "./file_names.js";
-import {seesCluster} from "./session.js";
+import {managesCluster} from "./session.js";
 
 const EVENTS = [["", "stored or deleted"], ["created", "stored"], ["deleted", "deleted"]];
 const DELETES = [["all", "Delete their copies too"], ["markers", "Copy delete markers, but keep deleted versions"], ["none", "Keep their copies"]];
@@ -20,7 +20,7 @@ const filled = fields => Object.fromEntries(Object.entries(fields).filter(([, va
 
 export function addWebhook({name: bucket, webhooks: {rules, allowed}}, changed) {
   const labelOf = name => [name, rules.find(rule => rule.webhook === name)?.address].filter(Boolean).join(", ");
-  const choices = [...(seesCluster() ? [["", "A new address"]] : []), ...allowed.map(name => [name, labelOf(name)])];
+  const choices = [...(managesCluster() ? [["", "A new address"]] : []), ...allowed.map(name => [name, labelOf(name)])];
   openDialog({
     title: "Add a webhook",
     button: choices.length ? "Add the webhook" : "",
@@ -55,7 +55,7 @@ export function removeWebhook({name: bucket}, name, changed) {
 }
 
 export function addMirror({name: bucket}, changed) {
-  const isAdmin = seesCluster();
+  const isAdmin = managesCluster();
   openDialog({
     title: "Add a mirror",
     button: "Add the mirror",

@@ -33,7 +33,7 @@ export function visitor() {
   const add = kind => import("./login_fields.js").then(({askFor}) => askFor(kind));
   return menu(html`<b class="cut"><bdi>${name}</bdi><span class="detail">${detail}</span></b>`, html`
     ${session.user ? html`<p>You are logged in as <b>${session.user}</b>.</p>` : nothing}
-    <p>${session.hasToken ? `You see the cluster and its keys${key ? "." : ", but no files."}` : nothing}
+    <p>${session.hasToken ? `You see the cluster and its keys${key ? "." : ", but no files."}` : session.may_observe ? "You observe the cluster, and cannot change it." : nothing}
       ${key ? html`You see what the access key <b>${key.id}</b> may read.` : nothing}</p>
     ${key ? nothing : html`<button @click=${() => add("key")}>Add an access key…</button>`}
     ${session.hasToken ? nothing : html`<button @click=${() => add("token")}>Add the admin token…</button>`}

@@ -20,7 +20,7 @@ SECRET_CHANGE = ENTRY_PREFIX + "secret"
 ACCESS_KEY_PREFIX = ENTRY_PREFIX + "key/"
 
 RESTRICTED_KEY = b"\xc1"
-"""The first byte of a stored access key that has a policy or is disabled.
+"""The first byte of a stored access key that has a policy, is disabled, or is an observer.
 
 It is invalid MessagePack, so the key cannot be mistaken for one without limits.
 """
