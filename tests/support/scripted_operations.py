@@ -196,6 +196,7 @@ def administer(send: Send, site: Site, disk: Path) -> None:
     send("PUT", "/v1/keys/{key_id}/policy", policy.encode())
     post("/v1/keys/{key_id}/check", action="read", bucket="saved", key="file")
     send("PUT", "/v1/keys/{key_id}/expiry", b'{"expires": "90d"}')
+    send("PUT", "/v1/keys/{key_id}/observe", b'{"observe": true}')
     post("/v1/keys/{key_id}/disable")
     post("/v1/apply/check", steps=[{"bucket": "saved", "settings": {"versioning": "on"}}])
     send("GET", "/v1/apply/survey", b"")

@@ -1,6 +1,7 @@
 """The subcommand `dynamo login`."""
 
 import sys
+from contextlib import suppress
 
 import click
 
@@ -73,7 +74,7 @@ def command(ctx: click.Context, url: str | None, ca: str | None, forget: bool) -
         )
     store_login(login)
     click.echo(f"Stored in {login_file()}. Commands now connect to {node}.", err=True)
-    if login.admin_token and not new_login.admin_token:
+    if login.admin_token and not new_login.admin_token and _is_observer(session, new_login):
         click.echo(
             "The admin token stays stored, and commands such as `dynamo status` prefer it. To use "
             "only the key, run `dynamo login --forget`, and log in again.",
@@ -100,6 +101,13 @@ def _is_access_key(session: Session, login: Login) -> bool:
         return True
     client = NodeClient(NodeList(login.node, None), session.timing, login)
     return bool(client.request("GET", "/v1/access").json()["client"] != "admin")
+
+
+def _is_observer(session: Session, login: Login) -> bool:
+    client = NodeClient(NodeList(login.node, None), session.timing, login)
+    with suppress(Failure):  # The login is stored in any case.
+        return bool(client.request("GET", "/v1/access").json().get("may_observe"))
+    return False
 
 
 def _escape_key_id(session: Session, login: Login) -> str:

@@ -171,6 +171,7 @@ ROWS: dict[str, frozenset[str]] = {
     "PUT /v1/keys/<key_id>/rights": NOBODY_ELSE,
     "DELETE /v1/keys/<key_id>/rights": NOBODY_ELSE,
     "PUT /v1/keys/<key_id>/expiry": NOBODY_ELSE,
+    "PUT /v1/keys/<key_id>/observe": NOBODY_ELSE,
     "GET /v1/apply/survey": NOBODY_ELSE,
     "POST /v1/apply/check": NOBODY_ELSE,
     "PUT /v1/token": NOBODY_ELSE,
@@ -501,7 +502,11 @@ def test_rejection_names_the_required_credential() -> None:
     for path, text in (
         ("/v1/buckets", "You need an access key to do this."),
         ("/v1/keys", "You need the admin token to do this."),
-        ("/metrics", "You need the admin token or the metrics token to read the metrics."),
+        (
+            "/metrics",
+            "You need the metrics token, the admin token or a key with `--observe` to read the "
+            "metrics.",
+        ),
     ):
         assert node.client.ask("GET", path).json()["detail"] == text
 

@@ -23,12 +23,13 @@ from tests.support.keyed_store import (
     SECRET,
     UNPROTECTED,
     api_requests,
+    request,
     s3_requests,
     signed_form,
 )
 from tests.support.receiver import notification, rule
 from tests.support.routes import find_apis
-from tests.support.s3 import ADMIN
+from tests.support.s3 import ADMIN, WITH_KEYS, S3Cluster
 from tests.support.s3_commands import CommandedS3Cluster
 from tests.support.signing import Signer
 
@@ -144,13 +145,15 @@ def test_an_observer_gets_only_the_routes_that_opt_in_and_no_secret():
     expected = {line for line in api_requests() if line in observed or OF_ANY_KEY.fullmatch(line)}
     assert {line for port, line in served if port == API_PORT} == expected
     assert {served[API_PORT, line].status for line in expected} == {200}
-    assert {line for port, line in served if port == S3_PORT} == {"GET /", "POST /"}
+    of_s3 = {line: answer.status for (port, line), answer in served.items() if port == S3_PORT}
+    assert of_s3 == {"GET /": 200, "PUT /box": 409}  # Any key may learn that a name is taken.
+    assert store.call(OBSERVER, "PUT /new").status == 403
     assert b"box" not in served[S3_PORT, "GET /"].body
     for path, name in (("audit", b"box/secret/a"), ("trace", b"box/open"), ("deliveries", b"hook")):
         assert name in served[API_PORT, f"GET /v1/{path}"].body
     stream = SlowClient(store, "GET /v1/events", OBSERVER, API_PORT)
-    assert b"event: hello" in stream._got
-    assert not [secret for secret in secrets if secret.encode() in stream._got]
+    assert b"event: hello" in stream.received
+    assert not [secret for secret in secrets if secret.encode() in stream.received]
     assert (changes, table.get("box")) == ([], bucket)
     assert store.call(ROOT, "GET /box/open").body == b"planted"
 
@@ -237,6 +240,16 @@ def test_an_event_stream_ends_with_the_permission(store, line, body):
     assert store.call(ADMIN, line, body).status < 300
     store.cluster.pass_time(5)
     assert [stream.is_open for stream in streams] == [False, False, True]
+
+
+def test_an_admin_port_serves_observers_alone():
+    store = S3Cluster(1, **WITH_KEYS, listen={"admin": "0.0.0.0:7777"})
+    body = {"id": "eye", "secret": SECRET, "observe": True}
+    assert store.send(request(ADMIN, "POST /v1/keys", body), port=7777).status == 201
+    for port, status in ((7777, 200), (API_PORT, 403)):
+        assert store.send(request(OBSERVER, "GET /v1/cluster"), port=port).status == status
+        access = json.loads(store.send(request(OBSERVER, "GET /v1/access"), port=port).body)
+        assert access["may_observe"] == (status == 200)
 
 
 def test_a_merge_distrusts_an_observer_like_a_key_with_a_policy():

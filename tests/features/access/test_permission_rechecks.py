@@ -25,7 +25,7 @@ class SlowClient(Protocol):
     transport: Any
 
     def __init__(self, s3: S3Cluster, head: str, token: str, port: int) -> None:
-        self._cluster, self._got, self.is_open = s3.cluster, b"", False
+        self._cluster, self.received, self.is_open = s3.cluster, b"", False
         lines = (f"{head} HTTP/1.1", "Host: localhost", f"Authorization: Bearer {token}")
         self._head = "\r\n".join((*lines, "Transfer-Encoding: chunked", "", "")).encode()
         factory = ClientFactory()
@@ -39,21 +39,21 @@ class SlowClient(Protocol):
         self.transport.write(self._head)
 
     def dataReceived(self, data: bytes) -> None:
-        self._got += data
+        self.received += data
 
     def connectionLost(self, reason: object = None) -> None:
         self.is_open = False
 
     def send_soon(self, body: bytes) -> None:
         """Send the body."""
-        assert not self._got, "the node waits for the body"
+        assert not self.received, "the node waits for the body"
         self.transport.write(chunked(body))
 
     def send(self, body: bytes) -> Response:
         """Send the body, and return the answer."""
         self.send_soon(body)
-        self._cluster.until(lambda: bool(read_responses(self._got)), "the request is answered")
-        return read_responses(self._got)[0]
+        self._cluster.until(lambda: bool(read_responses(self.received)), "the request is answered")
+        return read_responses(self.received)[0]
 
 
 class Shop:

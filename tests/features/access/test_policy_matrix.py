@@ -20,6 +20,7 @@ from dynamo.features.access.rules.condition_keys import (
 from dynamo.features.access.rules.patterns import matches_pattern
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.features.access.rules.signature_v4 import sign, signing_key
+from dynamo.http.gate import OPERATOR_NEEDS
 from dynamo.http.route_description import description_of
 from tests.features.access.policies import allow, document
 from tests.features.access.policy_routes import (
@@ -149,7 +150,7 @@ def list_served_routes():
     found = {
         line: needs
         for line, needs in found.items()
-        if needs not in ("admin", "metrics") and not UNPROTECTED.fullmatch(line)
+        if needs not in OPERATOR_NEEDS and not UNPROTECTED.fullmatch(line)
     }
     for each in s3_operations():
         path = each.path.replace("/bucket", "/box").replace("/key", "/open")

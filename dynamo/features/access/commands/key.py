@@ -63,6 +63,11 @@ RIGHTS = {
     "owner": "Grant full control of this bucket.",
 }
 
+_OPEN_ACCESS_NOTE = (
+    "The cluster also serves clients without a key. To require keys, set `access: keys` on all "
+    "nodes."
+)
+
 _Grant = tuple[StoredPath, str]
 
 
@@ -191,11 +196,7 @@ def make(
         _print_key(new_key, is_user_supplied=secret is not None)
     if not session.login.has_credentials:
         # The request succeeded without an admin token, so the node's access is open.
-        click.echo(
-            "The cluster also serves clients without a key. To require keys, set `access: keys` "
-            "on all nodes.",
-            err=True,
-        )
+        click.echo(_OPEN_ACCESS_NOTE, err=True)
     if observe:
         _warn_of_older_nodes(client)
     elif not (grants or create_buckets or reuse_id):
