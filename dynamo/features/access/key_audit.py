@@ -53,6 +53,7 @@ def _describe(key: StoredKey) -> dict[str, Any]:
         "name": key.name,
         "expires": None if key.expires_ms is None else timestamp(key.expires_ms),
         "create_buckets": key.create_buckets,
+        "observe": key.observe,
         "disabled": key.is_disabled,
         "policy": key.policy and _describe_policy(key.policy),
     }

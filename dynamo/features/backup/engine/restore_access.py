@@ -61,6 +61,7 @@ _KEY_FIELDS = {
     "expires_ms": "expiry",
     "is_disabled": "disabled status",
     "create_buckets": "permission to create buckets",
+    "observe": "permission to observe",
 }
 
 
