@@ -113,6 +113,14 @@ class Identity:
         """True if the handler must call `confirm` immediately before a write."""
         return False
 
+    @property
+    def is_observer(self) -> bool:
+        """True if the client may see the state of the whole cluster, as the admin may too."""
+        return True
+
+    def require_observer(self) -> None:
+        """Raise `AccessDenied` unless the client meets `needs="observe"`."""
+
     def confirm(self) -> None:
         """Recheck authorization, and raise `AccessDenied` if the client no longer has it.
 
@@ -137,6 +145,9 @@ class Request(WebRequest):
     body: BufferedBody | StreamingBody = EMPTY_BODY
     running: Deferred[Any] | None = None
     """The handler's result while the handler runs, so that it can be cancelled."""
+
+    is_on_operator_port: bool = True
+    """False on the API port of a node that has a separate admin port."""
 
     is_disconnected: bool = False
     """True if the connection was lost before the response was complete."""
