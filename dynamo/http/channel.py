@@ -399,6 +399,7 @@ class Channel(ResponseChannel):
                 # its next request, and hangs.
                 self.send(CONTINUE)
             request.body = BufferedBody(buffer[:length])
+            request.received_bytes = length
             self._buffer = buffer[length:]
             if length > CHARGED_BODY_MIN:
                 self._body_bytes = length
@@ -441,6 +442,7 @@ class Channel(ResponseChannel):
         except (BadRequest, TooLarge) as error:
             self._fail_body(error)
             return
+        request.received_bytes += len(piece)
         self._progress.record_received(len(piece), self.site.reactor.seconds())
         if excess is not None:
             if self._body_pieces is not None:

@@ -141,6 +141,12 @@ class Request(WebRequest):
     on_abandoned: Callable[[], None] | None = None
     """Called if the client closes or half-closes its connection before the response begins."""
 
+    received_bytes = 0
+    """The body bytes that have arrived so far. Those that follow the response do not count."""
+
+    sent_bytes = 0
+    """The body bytes that have been passed to the connection so far."""
+
     route: str = ""
     """The rule that matched the path, such as `/v1/buckets/<bucket>`, for metrics."""
 
@@ -293,6 +299,7 @@ class Request(WebRequest):
             data = self.make_head(status, [*response.headers, length_header])
             if self.method != b"HEAD":
                 data += body
+                self.sent_bytes = len(body)
         self.channel.send(data)
         self.finish()
 
@@ -315,6 +322,7 @@ class Request(WebRequest):
         """Send body data without waiting. Return False if the connection is blocked or closed."""
         if self.is_disconnected or self.channel.blocked:
             return False
+        self.sent_bytes += len(piece)
         self.channel.send(piece)
         return True
 
@@ -330,6 +338,7 @@ class Request(WebRequest):
             channel = self.channel
             data = head + piece[offset : offset + SEND_BYTES]  # No copy for a whole piece.
             self._turn_bytes += len(data)
+            self.sent_bytes += len(data) - len(head)
             channel.send(data)
             head = b""
             if channel.blocked:
@@ -366,6 +375,7 @@ class Request(WebRequest):
                 self.channel.persistent = False
             self.begin(self.code, headers)
         if data and self.method != b"HEAD":
+            self.sent_bytes += len(data)
             self.channel.send(data)
 
     def abort(self) -> None:

@@ -208,6 +208,7 @@ class ForwarderConnection:
             return
         request = self.requests[message.number] = Request(channel, message.head)
         request.body = BufferedBody(message.body)
+        request.received_bytes = len(message.body)
         request.started -= message.age_s
         site.router.serve(request)
         if request.finished:
