@@ -46,6 +46,18 @@ class ClientPermissions(Identity):
         """Return the client's identity to record in a version, or "" if access is open."""
         return ""
 
+    def find_claimed_key(self) -> str:
+        """Return the ID of the key that an unauthenticated client has named, or ""."""
+        return ""
+
+    def find_key_name(self, key_id: str) -> str | None:
+        """Return the name of a present or former key. Return None if the ID is not known."""
+        return None
+
+    def is_owner(self, bucket: Bucket) -> bool:
+        """Return True if the client meets `needs="own bucket"` for reading."""
+        return True
+
     def require(self, action: str, bucket: str, key: str = "") -> None:
         """Require permission for `action` on a bucket, or on the file `key`."""
 

@@ -16,9 +16,14 @@ _SECRET_HEADER = r"(?:x-amz-security-token|x-amz-[a-z-]+-customer-key|authorizat
 _SIGNED_SECRET = re.compile(rf"(?im)(^{_SECRET_HEADER}:).*|((?:^|&){_SECRET_HEADER}=)[^&\n]*")
 
 
+def can_be_secret(key_id: str) -> bool:
+    """Return True if a text that is not the ID of a known key may be or contain a secret."""
+    return not re.fullmatch(GENERATED_ID, key_id) and len(key_id.encode()) >= SECRET_BYTES_MIN
+
+
 def describe_unknown_login(key_id: str) -> str:
     """Say that a credential's ID is unknown. A client may have sent any secret in its place."""
-    if re.fullmatch(GENERATED_ID, key_id) or len(key_id.encode()) < SECRET_BYTES_MIN:
+    if not can_be_secret(key_id):
         return f"There is no access key {key_id!r}."
     return "There is no access key with this ID. Check that ID and secret are not mixed up."
 

@@ -1,4 +1,4 @@
-"""`GET /v1/audit`: searches the audit logs of all nodes."""
+"""The routes that search the audit logs of all nodes."""
 
 from collections.abc import Callable, Mapping
 from operator import attrgetter
@@ -7,7 +7,7 @@ from typing import Literal
 import attrs
 import msgspec
 
-from dynamo.errors import BadRequest
+from dynamo.errors import BadRequest, NoSuchBucket
 from dynamo.features.audit.filters import BadTime, normalize_path, read_period
 from dynamo.features.audit.messages import AuditReply, AuditSearch
 from dynamo.features.audit.rules import (
@@ -20,6 +20,12 @@ from dynamo.features.audit.rules import (
     SortKey,
     merge_entries,
 )
+from dynamo.features.audit.visibility import (
+    bucket_of,
+    first_number_of,
+    show_to_observer,
+    show_to_owner,
+)
 from dynamo.features.audit.wording import describe_action
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
@@ -27,6 +33,7 @@ from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of, hosts_of, is_first
+from dynamo.kernel.model.names import decode_bucket
 from dynamo.ops.cluster.survey import SilentNode, estimate_reply_count, query_all_members
 from dynamo.rest.parameters import (
     NEXT_PAGE,
@@ -35,6 +42,7 @@ from dynamo.rest.parameters import (
     read_page_limit,
     read_query,
 )
+from dynamo.rest.permissions import permissions_of
 from dynamo.text.timestamps import timestamp
 
 ENTRIES_MAX = 10_000
@@ -123,14 +131,52 @@ class AuditApi:
     app = ApiRoutes()
 
     @app.route("/v1/audit", methods=["GET"])
-    @describe("Cluster", balancing="slow", query=_PARAMETERS, responses={200: _AuditPageJson})
+    @describe(
+        "Cluster",
+        needs="observe",
+        balancing="slow",
+        query=_PARAMETERS,
+        responses={200: _AuditPageJson},
+    )
     async def search_audit_log(self, request: Request) -> HttpResponse:
         """Search the audit logs of all nodes."""
-        params = read_query(request, _PARAMETERS)
+        page = await self._search(read_query(request, _PARAMETERS))
+        if request.access.kind == "key":
+            page.entries = list(map(show_to_observer, page.entries))
+        return _respond(page)
+
+    @app.route("/v1/buckets/<bucket>/audit", methods=["GET"])
+    @describe(
+        "Buckets",
+        needs="own bucket",
+        balancing="slow",
+        query=_PARAMETERS,
+        responses={200: _AuditPageJson},
+        errors=(NoSuchBucket,),
+    )
+    async def search_bucket_audit_log(self, request: Request, bucket: str) -> HttpResponse:
+        """Search the audit entries of a bucket, since its creation."""
+        name = decode_bucket(bucket)
+        params = {"file": f"{name}/", **read_query(request, _PARAMETERS)}
+        if bucket_of(read_file_filter(params)) != name:
+            raise BadRequest("bad_parameter", "file must begin with the name of this bucket.")
+        first_number = first_number_of(await self.coordinator.find_bucket(name))
+        page = await self._search(params, first_number)
+        # Ownership is decided now, because a bucket may have been replaced during the search.
+        client = permissions_of(request)
+        client.require("ManageGrants", name)
+        names = {bucket_of(file) for entry in page.entries for file in entry.files}
+        buckets = map(self.coordinator.buckets.table.get, names)
+        owned = {each.name: each for each in buckets if each.exists and client.is_owner(each)}
+        page.entries = list(filter(None, (show_to_owner(e, name, owned) for e in page.entries)))
+        return _respond(page)
+
+    async def _search(self, params: Mapping[str, str], first_number: int = 0) -> _AuditPageJson:
         coordinator = self.coordinator
         limit = read_page_limit(params)
         cursor = _read_cursor(params.get("start_after"))
         query = _read_search(params, cursor[0], coordinator.wall_ms() / 1000)
+        query = msgspec.structs.replace(query, least=max(query.least, first_number))
         # Request one extra, because a member's first entry may repeat the previous page.
         member_limit = max(min(limit, ENTRIES_MAX // estimate_reply_count(coordinator.view)), 1) + 1
         replies, silent_nodes = await query_all_members(
@@ -142,7 +188,6 @@ class AuditApi:
         silent_nodes = [member for member in silent_nodes if host_of(member.node) not in replies]
         member_entries = {name: reply.entries for name, reply in replies.items()}
         entries, next_cursor = merge_entries(member_entries, member_limit, cursor, limit)
-        entries = [_add_wording(entry) for entry in entries]
         if issuer := params.get("issuer"):
             url = self.find_issuer_url(issuer)
             entries = [entry for entry in entries if entry.has_issuer(issuer, url)]
@@ -152,21 +197,20 @@ class AuditApi:
             for kind, number in reply.beginnings.items()
             if kind in query.shares and number > query.least
         ]
-        return json_response(
-            _AuditPageJson(
-                entries,
-                next_cursor and f"{next_cursor[0]}-{next_cursor[1]}",
-                silent_nodes,
-                evictions,
-                _list_logs(replies),
-                _list_gaps(replies, silent_nodes, query.least),
-            )
+        return _AuditPageJson(
+            entries,
+            next_cursor and f"{next_cursor[0]}-{next_cursor[1]}",
+            silent_nodes,
+            evictions,
+            _list_logs(replies),
+            _list_gaps(replies, silent_nodes, query.least),
         )
 
 
-def _add_wording(entry: AuditEntry) -> AuditEntry:
-    action, target = describe_action(msgspec.to_builtins(entry))
-    return msgspec.structs.replace(entry, action_text=action, target_text=target)
+def _respond(page: _AuditPageJson) -> HttpResponse:
+    for entry in page.entries:
+        entry.action_text, entry.target_text = describe_action(msgspec.to_builtins(entry))
+    return json_response(page)
 
 
 def _list_logs(replies: Mapping[str, AuditReply]) -> list[_LogJson]:

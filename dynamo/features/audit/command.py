@@ -12,8 +12,9 @@ from dynamo.cli_support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli_support.session import Session, warn, with_cluster
 from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_USAGE, Failure
-from dynamo.client.node_client import NodeAnswer
+from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.paging import paginate
+from dynamo.client.paths import StoredPath
 from dynamo.features.audit.filters import BadTime, normalize_path, read_period
 from dynamo.features.audit.wording import describe_action, describe_client
 from dynamo.text.phrases import (
@@ -29,6 +30,7 @@ from dynamo.text.timestamps import read_timestamp_span, timestamp
 PAGE_SIZE = 1000
 COLUMNS = ("TIME", "BY", "ACTION", "TARGET", "FROM", "NODE")
 
+_WHOLE_LOG = "/v1/audit"
 _OUTCOMES = {"refused": ": refused", "unknown": ": outcome unknown"}
 _KINDS = {"expiry": "expiries", "request": "requests and new or extended locks"}
 _GAPS = {
@@ -52,7 +54,12 @@ def _read_limit(text: str) -> int:
 
 @click.command()
 @click.argument("path", type=STORED_PATH, metavar="[BUCKET/PATH]", required=False)
-@click.option("--key", metavar="KEY", help="Filter by access key ID or name, or by subject.")
+@click.option(
+    "--key",
+    metavar="KEY",
+    help="Only what a key has done, its changes, and refused attempts with its ID. Give an ID, a "
+    "name or a subject.",
+)
 @click.option("--issuer", metavar="NAME", help="Only the subjects of this issuer.")
 @click.option(
     "--since",
@@ -83,9 +90,12 @@ def command(
 ) -> None:
     """Show who deleted or changed what, and when.
 
-    Searches the audit logs of all nodes, newest entry first. A PATH that ends in / is a prefix. The
-    exit status is 75 if a node's entries are missing for now. Those that are lost for good cause
-    only a warning.
+    Searches the audit logs of all nodes, newest entry first. A PATH that ends in / is a prefix. A
+    moved file is found by both names. The admin token and observers may read all entries, and the
+    owner of a bucket those of that bucket.
+
+    The exit status is 75 if a node's entries are missing for now. Those that are lost for good
+    cause only a warning.
     """
     client = session.client()
     now = session.timing.wall()
@@ -94,12 +104,13 @@ def command(
     query |= {"file": f"{target.bucket}/{target.key}"} if target else {}
     query |= ({"key": key} if key else {}) | ({"only": "deletes"} if deletes else {})
     query |= {"issuer": issuer} if issuer else {}
+    route = _choose_route(session, client, target)
     entries = list[Any]()
     silent_nodes = dict[str, str]()
 
     def fetch_page(position: dict[str, str]) -> NodeAnswer:
         params = {**query, **position, "limit": str(min(limit - len(entries), PAGE_SIZE))}
-        return client.request("GET", "/v1/audit", params)
+        return _request_page(client, route, params)
 
     for response in paginate(fetch_page):
         session.report_result(response, "")
@@ -120,7 +131,34 @@ def command(
         for note in _list_notes(entries, page, period_start, now):
             click.echo(note, err=True)
     _warn_of_gaps(page["gaps"], period_start, now)
-    _report_silent_nodes(session, silent_nodes, query.get("since", ""))
+    # An owner may not ask which nodes are evicted.
+    _report_silent_nodes(session, silent_nodes, query.get("since", "") * (route == _WHOLE_LOG))
+
+
+def _choose_route(session: Session, client: NodeClient, target: StoredPath | None) -> str:
+    """Ask what a key may do rather than try it, because a refusal would itself enter the log."""
+    if target is None or session.login.admin_token or not session.login.key:
+        return _WHOLE_LOG
+    access = client.request("GET", "/v1/access").json()
+    is_owner = access["client"] == "key" and not access.get("may_observe")
+    return f"{target.bucket_url}/audit" if is_owner else _WHOLE_LOG
+
+
+def _request_page(client: NodeClient, route: str, params: dict[str, str]) -> NodeAnswer:
+    try:
+        return client.request("GET", route, params)
+    except Failure as failure:
+        if route == _WHOLE_LOG:
+            if failure.is_refusal:
+                failure.add_advice("The owner of a bucket can run `dynamo audit BUCKET`.")
+        elif failure.is_refusal:
+            failure.message = (
+                "This key may not read the audit entries of that bucket. That needs the owner's "
+                "permission, a key with `--observe`, or the admin token."
+            )
+        elif failure.code == "no_such_route":
+            failure.message = "The node runs an older release. Upgrade it, or use the admin token."
+        raise
 
 
 def _warn_of_gaps(gaps: list[Any], period_start: str, now: float) -> None:
@@ -217,6 +255,8 @@ def _list_notes(
     entries: list[Any], page: Mapping[str, Any], period_start: str, now: float
 ) -> Iterable[str]:
     """Yield notes about entries that may be missing from the output."""
+    if any("claimed_key" in entry for entry in entries):
+        yield '"claiming" means that a request named the key, but was not accepted as that key.'
     if page["next"] is not None:
         yield "There may be older entries. --limit shows more."
     if dropped_count := sum(entry.get("left_out", 0) for entry in entries):

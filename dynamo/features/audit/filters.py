@@ -26,20 +26,21 @@ def is_printed_client(text: str) -> bool:
 
 
 def matches_printed_client(entry: Mapping[str, Any], text: str) -> bool:
-    """Return True if the command or the console shows the entry's client like this."""
-    key = entry["key"]
-    if _START_OF_KEY_ID.fullmatch(text):
-        return bool(key.startswith(text))
-    name = entry.get("name", "")
-    short_id = shorten_key_id(key)
-    spellings = [
-        short_id,
-        format_access_key(short_id, name),
-        format_access_key(key, name),
-        f"{name} {key}",
-        describe_client(entry),
+    """Return True if the command or the console shows a key of the entry like this."""
+    keys = [
+        (entry[f"{role}key"], entry.get(f"{role}name", ""))
+        for role in ("", "claimed_", "target_")
+        if f"{role}key" in entry
     ]
+    if _START_OF_KEY_ID.fullmatch(text):
+        return any(key.startswith(text) for key, _ in keys)
+    spellings = [describe_client(entry)]
+    for key, name in keys:
+        short_id = shorten_key_id(key)
+        spellings += [short_id, format_access_key(short_id, name), format_access_key(key, name)]
+        spellings.append(f"{name} {key}")
     if "subject" in entry:
+        key, name = keys[0]
         spellings += [describe_holder(entry), f"{describe_holder(entry)} as {name} {key}"]
     return text in spellings or text.replace("...", "…") in spellings
 

@@ -35,7 +35,8 @@ from dynamo.runtime.systemd_sandbox import explain_protection
 from dynamo.text.timestamps import timestamp
 
 REFUSALS_MAX = 10
-"""Rate limit per second for logging denied requests, which any client can trigger."""
+"""Rate limit per second for logging denied requests, which any client can trigger. As many keys
+again get one entry each, so that a flood does not hide that a leaked key is still tried."""
 
 FLUSH_DELAY_S = 0.02
 BUFFERED_MAX = 20_000
@@ -63,6 +64,8 @@ class AuditLog:
     _last_number: int = 0
     _refusal_second: int = 0
     _refusal_count: int = 0
+    _refused_keys: set[str] = attrs.field(factory=set)
+    """The keys that have had an entry beyond the rate limit in this second."""
 
     _dropped_count: int = 0
     _fault: str = ""
@@ -87,7 +90,7 @@ class AuditLog:
         """Log a completed request if it is within the audit scope."""
         records_all = self.config.log.audit_scope == "all"
         if is_audit_worthy(request) or _is_notable(request) or records_all:
-            for entry in entries_of(request, includes_writes=records_all):
+            for entry in entries_of(request, is_access_log=records_all):
                 self._add(entry)
 
     def record_expiry(self, file: str, version_id: str) -> None:
@@ -162,7 +165,7 @@ class AuditLog:
             "refusal",
             "nobody",
         )
-        if is_rate_limited and not self._claim_refusal_slot(now_us // _US_PER_S):
+        if is_rate_limited and not self._claim_refusal_slot(entry, now_us // _US_PER_S):
             self._dropped_count += 1
             return
         if len(self._buffer) >= BUFFERED_MAX:
@@ -180,12 +183,19 @@ class AuditLog:
             self._timer = self.env.reactor.callLater(FLUSH_DELAY_S, self.flush)
         self._buffer.append(entry)
 
-    def _claim_refusal_slot(self, second: int) -> bool:
+    def _claim_refusal_slot(self, entry: AuditEntry, second: int) -> bool:
         if second != self._refusal_second:
             self._refusal_second = second
             self._refusal_count = 0
+            self._refused_keys.clear()
         self._refusal_count += 1
-        return self._refusal_count <= REFUSALS_MAX
+        if self._refusal_count <= REFUSALS_MAX:
+            return True
+        key = entry.claimed_key or entry.key
+        if key == "nobody" or key in self._refused_keys or len(self._refused_keys) >= REFUSALS_MAX:
+            return False
+        self._refused_keys.add(key)
+        return True
 
     async def _write(self) -> None:
         entries, self._buffer = self._buffer, []
@@ -211,11 +221,13 @@ class AuditLog:
 
 
 def _is_notable(request: Request) -> bool:
-    """Return True if a handler asks for an entry, or S3 refuses an expired session with 400."""
+    """Return True if a handler asks for an entry, or S3 refuses a credential with 400."""
     if request.audit_note is not None and request.audit_note.is_notable:
         return True
-    is_unauthenticated = request.code == 400 and request.access.kind == "nobody"
-    return is_unauthenticated and bool(permissions_of(request).subject)
+    if request.code != 400 or request.access.kind != "nobody":
+        return False
+    client = permissions_of(request)
+    return bool(client.subject or client.find_claimed_key())
 
 
 def explain_unwritable_file(path: str, error: OSError) -> ConfigError:

@@ -10,12 +10,15 @@ from dynamo.features.audit.rules import REFUSED_STATUSES, AuditEntry, Kind, outc
 from dynamo.features.audit.values import shorten_changes, shorten_warnings
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
-from dynamo.kernel.model.formats.authors import decode_author
 from dynamo.rest.permissions import permissions_of
-from dynamo.text.redaction import redact_key_id
+from dynamo.text.redaction import HIDDEN, can_be_secret
 
 TARGET_CHARS_MAX = 1400
 """Long enough for a route, a bucket name and a key."""
+
+SLOW_S = 1.0
+"""A request that lasts this long has its duration in the log, whatever the scope. It may have
+outlived its bucket, and must then be hidden from the owner of the next one with that name."""
 
 _KEY_PATH = re.compile(r"(/v1(?:/buckets/[^/]+)?/keys/)([^/]+)(.*)")
 
@@ -40,12 +43,25 @@ def is_audit_worthy(request: Request) -> bool:
     return request.method not in SAFE_METHODS and not request.description.unaudited
 
 
-def entries_of(request: Request, *, includes_writes: bool) -> Iterator[AuditEntry]:
-    """Yield one audit entry per deleted file, or a single entry for any other request.
+def entries_of(request: Request, *, is_access_log: bool) -> list[AuditEntry]:
+    """Return one audit entry per deleted file, or a single entry for any other request.
 
-    With `includes_writes`, the target of a move gets an entry too.
+    An access log has sizes and durations, and an entry for the target of a move.
     """
     entry = describe_request(request)
+    seconds = request.site.reactor.seconds() - request.started
+    if is_access_log or seconds >= SLOW_S:
+        entry.seconds = round(seconds, 6)
+    entries = list(_split_by_file(request, entry, includes_writes=is_access_log))
+    if is_access_log:  # Only once, so that they can be added up.
+        entries[0].received_bytes = request.received_bytes
+        entries[0].sent_bytes = request.sent_bytes
+    return entries
+
+
+def _split_by_file(
+    request: Request, entry: AuditEntry, *, includes_writes: bool
+) -> Iterator[AuditEntry]:
     if not request.deletions:
         if entry.kind != "refusal":
             entry.changes = shorten_changes(request.changes)
@@ -80,33 +96,50 @@ def describe_request(request: Request) -> AuditEntry:
     elif action in _BUCKET_DELETE_ACTIONS:
         kind = "delete"
     client = permissions_of(request)
-    author = decode_author(client.author())
+    claimed_key = client.find_claimed_key()
+    target, target_key = _describe_target(request, action, status)
+
+    def name_of(key_id: str) -> str:
+        return (key_id and client.find_key_name(key_id)) or ""
+
     return AuditEntry(
         key=request.access.key_id or request.access.kind,
-        name="" if author is None else author.name,
+        name=name_of(client.key_id),
         subject=client.subject,
         issuer=client.issuer,
         issuer_name=client.issuer_name,
         display_name=client.display_name,
         address=request.source.address,
         action=action,
-        target=((note and note.target) or _describe_path(request, status))[:TARGET_CHARS_MAX],
+        target=target[:TARGET_CHARS_MAX],
         outcome=outcome_of(status),
         status=status,
         kind=kind,
         file=_file_of(request)[:TARGET_CHARS_MAX],
         version="" if note is None else note.version_id[:TARGET_CHARS_MAX],
+        claimed_key=claimed_key,
+        claimed_name=name_of(claimed_key),
+        target_key=target_key,
+        target_name=name_of(target_key),
     )
 
 
-def _describe_path(request: Request, status: int) -> str:
-    """Return the decoded path. If it names an access key in vain, that may be ID.SECRET."""
+def _describe_target(request: Request, action: str, status: int) -> tuple[str, str]:
+    """Return the target, and the ID of the key that it names. An unknown ID may be a secret."""
     path = request.path.decode("ascii")
-    key_match = _KEY_PATH.fullmatch(path)
-    if key_match is None or (request.changes and outcome_of(status) == "done"):
-        return unquote(path)
-    start, key_id, end = map(unquote, key_match.groups())
-    return start + redact_key_id(key_id) + end
+    noted_target = request.audit_note.target if request.audit_note else ""
+    if action == "POST /v1/keys":
+        start, key_id, end = "", noted_target, ""
+    elif not request.operation and (key_match := _KEY_PATH.fullmatch(path)):
+        start, key_id, end = map(unquote, key_match.groups())
+    else:
+        return noted_target or unquote(path), ""
+    has_changed_key = request.changes and outcome_of(status) == "done"
+    if has_changed_key or permissions_of(request).find_key_name(key_id) is not None:
+        return noted_target or unquote(path), key_id
+    if can_be_secret(key_id):
+        return start + HIDDEN + end, ""
+    return noted_target or unquote(path), ""
 
 
 def _names_undeleted_file(request: Request) -> bool:

@@ -11,6 +11,7 @@ from dynamo.features.audit.filters import (
     list_printed_paths,
     matches_printed_client,
 )
+from dynamo.features.audit.moves import find_destination, format_move_path
 from dynamo.features.old_formats.subjects import is_subject_with_name
 from dynamo.text.setting_changes import SettingChange
 
@@ -103,6 +104,31 @@ class AuditEntry(msgspec.Struct, omit_defaults=True, kw_only=True):
     target_text: str = ""
     """What `action_text` was done to."""
 
+    claimed_key: str = ""
+    """The id of the key that `nobody` has named, but not proved. Anyone may know an id."""
+
+    claimed_name: str = ""
+
+    target_key: str = ""
+    """The id of the key that the request creates, changes or revokes, or whose grants it edits."""
+
+    target_name: str = ""
+
+    received_bytes: int | None = None
+    """The size of the request's body. Of a request with several entries, the first has it."""
+
+    sent_bytes: int | None = None
+    """The part of the response's body that was sent."""
+
+    seconds: float | None = None
+    """The duration of the request."""
+
+    @property
+    def files(self) -> list[str]:
+        """`file` and, for a move, its new name."""
+        destination = find_destination(self.action, self.target)
+        return [self.file, destination] if destination else [self.file]
+
     @property
     def share(self) -> Kind:
         """The kind whose capacity the entry uses.
@@ -130,10 +156,11 @@ class AuditEntry(msgspec.Struct, omit_defaults=True, kw_only=True):
 
 class AuditQuery(msgspec.Struct, frozen=True):
     file: str = ""
-    """A file, or a prefix ending in a slash. The deletion of its bucket also matches."""
+    """A file, or a prefix ending in a slash. A move to it and its bucket's deletion match too."""
 
     key: str = ""
-    """The id or the name of an access key, or a subject. Like `file`, it may be as printed."""
+    """The id or the name of an access key that an entry has in any role, or a subject. Like
+    `file`, it may be as printed."""
 
     kinds: tuple[Kind, ...] = tuple(SHARES)
     least: int = 0
@@ -159,11 +186,13 @@ class AuditQuery(msgspec.Struct, frozen=True):
             spellings.append(_json_string(self.key.partition(" ")[0].rstrip("…."))[:-1])
         filters = [spellings] if self.key else []
         if self.file:
-            filters.append([_json_string(self._literal_path)[:-1], _json_string(self._bucket)])
+            starts = self._literal_path, format_move_path(self._literal_path)
+            filters.append([*(_json_string(s)[:-1] for s in starts), _json_string(self._bucket)])
         return filters
 
     def _matches_client(self, entry: AuditEntry) -> bool:
-        if self.key in ("", entry.key, entry.name) or entry.has_subject(self.key):
+        named_keys = entry.claimed_key, entry.claimed_name, entry.target_key, entry.target_name
+        if self.key in ("", entry.key, entry.name, *named_keys) or entry.has_subject(self.key):
             return True
         return is_printed_client(self.key) and matches_printed_client(
             msgspec.to_builtins(entry), self.key
@@ -174,7 +203,7 @@ class AuditQuery(msgspec.Struct, frozen=True):
             return True
         if entry.kind == "delete" and entry.file == self._bucket:
             return True
-        paths = list_printed_paths(entry.file, entry.version)
+        paths = (path for file in entry.files for path in list_printed_paths(file, entry.version))
         return any(matches_file_filter(path, self.file) for path in paths)
 
     @property

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
+from dynamo.features.audit.moves import find_destination
 from dynamo.text.phrases import format_access_key
 
 ID_CHARS = 8
@@ -17,6 +18,20 @@ _BUCKET_ACTIONS = {
     ("POST /v1/deleted-buckets/<bucket>/purge", 204): "purge bucket",
 }
 
+_KEY_ACTIONS = {
+    "POST /v1/keys": "create key",
+    "DELETE /v1/keys/<key_id>": "revoke key",
+    "POST /v1/keys/<key_id>/rotate": "rotate key",
+    "POST /v1/keys/<key_id>/disable": "disable key",
+    "PUT /v1/keys/<key_id>/import": "import key",
+    "PUT /v1/keys/<key_id>/expiry": "change key expiry",
+    "PUT /v1/keys/<key_id>/observe": "change key",
+    "PUT /v1/keys/<key_id>/policy": "change key policy",
+    "PUT /v1/keys/<key_id>/inherited-policy": "change key policy",
+    "DELETE /v1/keys/<key_id>/policy": "remove key policy",
+}
+_GRANT_ROUTES = ("/v1/buckets/<bucket>/keys/<key_id>", "/v1/keys/<key_id>/rights")
+
 
 def describe_action(entry: Mapping[str, Any]) -> tuple[str, str]:
     """Return what was done, such as "delete version", and to what."""
@@ -29,6 +44,10 @@ def describe_action(entry: Mapping[str, Any]) -> tuple[str, str]:
     if action == "PUT /v1/buckets/<bucket>/settings":
         settings = ", ".join(change["setting"] for change in entry.get("changes", ()))
         return f"change {settings or 'settings'}", target
+    if destination := find_destination(action, entry["target"]):
+        # A move that has not come to its delete has only the new name.
+        is_whole = target != destination
+        return "move", f"{target} to {destination}" if is_whole else f"to {destination}"
     if entry["kind"] in ("delete", "expiry"):
         if not target.partition("/")[2]:
             return "delete bucket", target
@@ -36,19 +55,43 @@ def describe_action(entry: Mapping[str, Any]) -> tuple[str, str]:
     method, _, route = action.partition(" ")
     if not route:  # An action of S3.
         return action, target
+    if route in _GRANT_ROUTES:
+        return "allow" if method == "PUT" else "disallow", _describe_grants(entry)
+    if action in _KEY_ACTIONS:
+        return _KEY_ACTIONS[action], _describe_key(entry, "target_") or entry["target"]
     if entry["target"].startswith("/"):
         return method, entry["target"]
     return method, f"{route.partition('/<')[0]}: {entry['target']}"
 
 
+def _describe_grants(entry: Mapping[str, Any]) -> str:
+    """Return a text such as "read in docs/2026/ for app"."""
+    target: str = entry["target"]
+    if not (grantee := _describe_key(entry, "target_")):
+        return target
+    if not target.startswith("/"):
+        return target.removesuffix(entry["target_key"]) + grantee
+    removals = (change["old"] for change in entry.get("changes", ()))
+    grants = [grant for old in removals if isinstance(old, list) for grant in old]
+    text = ", ".join(grant.replace(" ", " in ", 1) for grant in grants)
+    return f"{text or 'in ' + entry.get('file', '*/')} for {grantee}"
+
+
 def describe_client(entry: Mapping[str, Any]) -> str:
     """Return who made a request, such as "ann at Keycloak (Ann) as app (DKABCDEF…)"."""
-    key = entry["key"]
-    name = entry.get("name", "")
+    client = _describe_key(entry)
+    if claimed_key := _describe_key(entry, "claimed_"):
+        client += f" claiming {claimed_key}"
+    return f"{describe_holder(entry)} as {client}" if "subject" in entry else client
+
+
+def _describe_key(entry: Mapping[str, Any], role: str = "") -> str:
+    """Return the name and the ID in the fields whose names begin with `role`, or ""."""
+    key = entry.get(f"{role}key", "")
+    name = entry.get(f"{role}name", "")
     if name not in ("", key) and len(key) > 2 * ID_CHARS:
         key = shorten_key_id(key)
-    client = format_access_key(key, name)
-    return f"{describe_holder(entry)} as {client}" if "subject" in entry else client
+    return format_access_key(key, name)
 
 
 def describe_holder(entry: Mapping[str, Any]) -> str:

@@ -70,7 +70,7 @@ def test_a_whole_key_in_place_of_its_id_is_not_repeated(node) -> None:
         response = node.ask(method, f"/v1/keys/{KEY}{end}", b"", AS_ADMIN, port=API_PORT)
         assert SECRET.encode() not in response.body
     log = node.ask("GET", "/v1/audit", b"", AS_ADMIN, port=API_PORT).body
-    assert b"/v1/keys/app.(hidden)/rights" in log
+    assert b"/v1/keys/(hidden)/rights" in log
     assert SECRET.encode() not in log
 
 

@@ -22,10 +22,13 @@ export function auditEntry(entry) {
   </li>`;
 }
 
-function client({key, name: keyName, subject, display_name: displayName, issuer, issuer_name: issuerName = issuer}) {
+function client({key, name: keyName, subject, display_name: displayName, issuer, issuer_name: issuerName = issuer, claimed_key: claimedKey, claimed_name: claimedName}) {
   const holder = subject ? html`${name(subject)}${issuerName ? html` at ${name(issuerName)}` : nothing}${displayName ? html` (${name(displayName)})` : nothing} as ` : nothing;
-  return html`<p>${holder}<b>${name(keyName || key)}</b> ${keyName && keyName !== key ? html`<code class="dim">${name(key)}</code>` : nothing}</p>`;
+  const claim = claimedKey ? html` claiming ${name(claimedName || claimedKey)} ${id(claimedKey, claimedName)}` : nothing;
+  return html`<p>${holder}<b>${name(keyName || key)}</b> ${id(key, keyName)}${claim}</p>`;
 }
+
+const id = (key, keyName) => (keyName && keyName !== key ? html`<code class="dim">${name(key)}</code>` : nothing);
 
 function change({setting, old: before, new: after}) {
   const text = (value, indent) => (value == null ? "not set" : JSON.stringify(value, null, indent).split("\n").map(withSigns).join("\n"));

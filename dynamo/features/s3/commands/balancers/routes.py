@@ -16,7 +16,7 @@ REPEATABLE_ROUTES = (
 
 SLOW_ROUTES = (
     "^GET /v1/(audit|backup|events|redundancy|ring/plan|trace)",
-    "^(GET|POST) /v1/buckets/[^/]+/(changes|zip)/?$",
+    "^(GET|POST) /v1/buckets/[^/]+/(audit|changes|zip)/?$",
 )
 """Repeatable requests during which a healthy node may be silent beyond `limits.request_timeout`."""
 
