@@ -13,7 +13,7 @@ import click
 
 from dynamo.cli_support.option_types import SECONDS
 from dynamo.cli_support.session import Session, warn, with_cluster, with_yes_option
-from dynamo.client.failure import EXIT_USAGE, Failure
+from dynamo.client.failure import EXIT_USAGE, EXIT_WARNING, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.features.apply.cluster import check_steps, read_state, read_whole_state, send_step
 from dynamo.features.apply.rules.declaration import Declaration, parse_declaration
@@ -23,7 +23,7 @@ from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Plan, Step
 from dynamo.features.apply.rules.yaml_tree import FileError
 from dynamo.features.object_lock.confirmation import confirm_default_retention
 from dynamo.text.decoding import BadText, decode_text
-from dynamo.text.phrases import escape_control_chars, format_count
+from dynamo.text.phrases import escape_control_chars, format_count, render_names
 
 FILE_BYTES_MAX = 16 * 1024 * 1024
 RETRY_S = 1.0
@@ -38,6 +38,12 @@ _RACE_CODES = ("key_exists", "key_revoked", "no_such_key", "no_such_bucket", "re
 @click.command()
 @click.argument("file", type=click.Path(dir_okay=False, allow_dash=True), required=False)
 @click.option("--dry-run", is_flag=True, help="Print the differences, and change nothing.")
+@click.option(
+    "--check",
+    is_flag=True,
+    help="Like --dry-run, but exit with status 10 if the cluster differs from the file. With "
+    "--strict, a warning counts as a difference.",
+)
 @click.option("--strict", is_flag=True, help="Change nothing if there is a warning.")
 @click.option("--export", is_flag=True, help="Print the present state as a file, without secrets.")
 @click.option(
@@ -63,6 +69,7 @@ def command(session: Session, file: str | None, export: bool, wait_s: float, **f
     Only what FILE names is changed. No bucket is deleted, and no secret is replaced. FILE may be -
     for standard input. The format is described in docs/reference/apply.md.
     """
+    flags["dry_run"] |= flags["check"]
     if export and (file is not None or session.as_json or flags["dry_run"]):
         raise click.UsageError("--export prints YAML. Use it as in `dynamo apply --export > FILE`.")
     if export:
@@ -143,6 +150,7 @@ class _Run:
     label: str
     declaration: Declaration
     dry_run: bool
+    check: bool
     strict: bool
     force: bool
     yes: bool
@@ -168,6 +176,9 @@ class _Run:
             if self.session.as_json:
                 report = {"dry_run": self.dry_run, "changes": self.changes}
                 click.echo(json.dumps(report | {"warnings": self._format(self.warnings)}))
+        if self.check:
+            self._conclude_check(plan)
+            return
         if plan.blockers:
             outcome = (
                 "The file is partly applied." if self.has_sent_step else "Nothing was changed."
@@ -179,6 +190,20 @@ class _Run:
         if plan.skipped_keys:
             raise Failure("\n".join([*self._format(plan.skipped_keys), summary]))
         click.echo(summary if self.changes else "The cluster matches the file.", err=True)
+
+    def _conclude_check(self, plan: Plan) -> None:
+        """Raise `Failure` if the cluster differs. Otherwise say what was left out."""
+        if plan.steps or plan.blockers or plan.skipped_keys:
+            outcome = "The cluster differs from the file. Nothing was changed."
+            notes = self._format(plan.blockers + plan.skipped_keys)
+            raise Failure("\n".join([*notes, outcome]), EXIT_WARNING)
+        sentences = ["The cluster matches the file."]
+        keys = self.declaration.keys.values()
+        if names := [key.name for key in keys if key.secret is None and not key.is_revoked]:
+            sentences.append(f"No secret was given to compare for {render_names(names)}.")
+        if not self.strict and any(warning.fails_strict for warning in plan.warnings):
+            sentences.append("To fail on the warnings above, add --strict.")
+        click.echo(" ".join(sentences), err=True)
 
     def _converge(self, client: NodeClient) -> Plan:
         """Plan and send steps until none is left. Return the last plan."""
@@ -210,6 +235,8 @@ class _Run:
         has_warning = any(warning.fails_strict for warning in plan.warnings)
         if self.strict and not self.has_sent_step and (has_warning or plan.skipped_keys):
             message = "--strict refuses a run with warnings. Correct the file, or omit --strict."
+            if self.check:
+                message = "With --strict, each warning counts as a difference."
             plan.blockers.append(Note(WHOLE_FILE, message))
         return plan
 
