@@ -250,4 +250,9 @@ def _print_next_steps(configs: Sequence[Config]) -> None:
             "that creates them.",
             err=True,
         )
+    click.echo(
+        "The first access key owns the existing buckets, and every bucket that the admin token "
+        "creates, so do not give it to an application.",
+        err=True,
+    )
     print_join_command(config, "To add a node, run this command on another machine:")

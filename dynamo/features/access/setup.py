@@ -277,9 +277,13 @@ def log_admin_token(preparation: Preparation, token: str) -> None:
 def announce_first_key(preparation: Preparation, first_key: NewKey) -> None:
     """Store the first key of the cluster, and log commands that use it."""
     secret = f"{first_key.id}.{first_key.secret}"
+    introduction = (
+        "This is the first access key of the cluster, {key_id}. It can create buckets, and owns "
+        "every bucket that the admin token creates, so do not give it to an application."
+    )
     folder = preparation.folder
     if folder is None:
-        log.info("This is the first access key of the cluster, {key_id}.", key_id=first_key.id)
+        log.info(introduction, key_id=first_key.id)
         return
     try:
         folder.write(FIRST_KEY, f"{secret}\n")
@@ -292,8 +296,7 @@ def announce_first_key(preparation: Preparation, first_key: NewKey) -> None:
         return
     shell_word = format_credential(secret, None if is_private() else folder.path / FIRST_KEY)
     log.info(
-        "This is the first access key of the cluster, {key_id}. It can create buckets, and is in "
-        "{file}. These commands log in with the key, and create a bucket:",
+        introduction + " It is in {file}. These commands log in with the key, and create a bucket:",
         key_id=first_key.id,
         file=str(folder.path / FIRST_KEY),
         commands=[
