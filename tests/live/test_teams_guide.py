@@ -27,10 +27,11 @@ def read_blocks(text: str, language: str = "sh") -> list[str]:
 def write_script(first_key: Path) -> str:
     replacement = read_blocks(SECURITY.partition("### Replacing the first key")[2])[0]
     declaration, check, on_call, backup, history = read_blocks(TEAMS)
-    without_token = "(unset DYNAMO_ADMIN_TOKEN; export HOME=$PWD/other\n{})".format
+    without_token = "(export HOME=$PWD/other\n{})".format
     return f"""
 until [ -s {first_key} ]; do sleep 0.1; done
 dynamo login $DYNAMO_NODE < {first_key}
+echo {ADMIN} | dynamo login
 dynamo bucket make --s3 check
 echo kept | dynamo cp - check/hello.txt
 {replacement.replace("key rm", "key rm --yes")}
@@ -55,13 +56,12 @@ async def test_three_teams_share_a_cluster(tmp_path: Path) -> None:
         await cluster.start()
         result = await deferToThread(
             subprocess.run,
-            ["bash", "-exc", write_script(next(tmp_path.rglob("secrets")) / "first_key")],
+            ["bash", "-exc", write_script(tmp_path / "n1/secrets/first_key")],
             cwd=home,
             env={
                 "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
                 "HOME": str(home),
                 "DYNAMO_NODE": cluster["n1"].url,
-                "DYNAMO_ADMIN_TOKEN": ADMIN,
                 "DYNAMO_BACKUP_PASSPHRASE": "passphrase-of-the-backup",
             },
             input="",
