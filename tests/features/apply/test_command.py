@@ -306,7 +306,7 @@ def test_run_waits_for_a_starting_cluster_but_not_forever(app) -> None:
     app.cluster.is_reachable = False
     started_at = app.cluster.reactor.seconds()
     app.apply(PLAIN, "--wait 20", status=1)
-    assert 20 <= app.cluster.reactor.seconds() - started_at < 40
+    assert 20 <= round(app.cluster.reactor.seconds() - started_at, 6) < 40
     app.cluster.reactor.callLater(30, setattr, app.cluster, "is_reachable", True)
     assert app.apply(PLAIN).stderr.count("Waiting for the cluster.") == 1
     assert app.can("GET", "/BUCKET")
