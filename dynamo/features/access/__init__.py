@@ -26,6 +26,7 @@ and grants are stored in the kernel's replicated bucket table.
     access_api        `/v1/access`
     bucket_access_api reports who can use a bucket
     anonymous_access_cache   what clients without a key may do, for the list of buckets
+    claimed_keys      finds the key that a refused request has named
     setup             creates a cluster's first key and admin token
     token_delivery    sends a new admin token to all members (`messages`)
     openapi           the security schemes in `/openapi.json`

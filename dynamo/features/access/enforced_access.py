@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from dynamo.errors import NoSuchBucket
 from dynamo.features.access.authorizer import AuthorizationSources, Authorizer
+from dynamo.features.access.claimed_keys import find_key_name, list_possible_ids
 from dynamo.features.access.credentials import (
     NOBODY,
     FormSignature,
@@ -75,6 +76,9 @@ class EnforcedRequestAccess(RequestAccess):
 
     is_limited = True
 
+    _claimed_id = ""
+    """The key of a form or a session, which the request's head does not name."""
+
     _admitted: tuple[str, str, str] | None = None
     """The action, bucket and key that `admit` has allowed for a file without ACL and tags."""
 
@@ -128,6 +132,7 @@ class EnforcedRequestAccess(RequestAccess):
         return None
 
     def attribute_to_holder(self, session: VerifiedSession) -> None:
+        self._claimed_id = session.key_id or ""
         self.subject = session.subject
         if session.person is not None:
             self.attribute_to(session.person)
@@ -142,7 +147,22 @@ class EnforcedRequestAccess(RequestAccess):
         access_key = self._table.keys.get(self.key_id)
         return encode_author(self.kind, self.key_id, "" if access_key is None else access_key.name)
 
+    def find_claimed_key(self) -> str:
+        if self.kind != "nobody":
+            return ""
+        head = self._request.head
+        key_ids = self._claimed_id, *list_possible_ids(head.fields, head.query)
+        return next((key_id for key_id in key_ids if self.find_key_name(key_id) is not None), "")
+
+    def find_key_name(self, key_id: str) -> str | None:
+        key = self._table.keys.get(key_id)
+        return find_key_name(self._state.buckets, key_id) if key is None else key.name
+
+    def is_owner(self, bucket: Bucket) -> bool:
+        return self._authorizer.is_allowed(self._build_operation("ManageGrants", bucket))
+
     def signed_by(self, signature: FormSignature, session_token: str) -> EnforcedRequestAccess:
+        self._claimed_id = signature.key_id
         try:
             client = self._state.credentials.authenticate_form(
                 signature, session_token, self._request.age_s

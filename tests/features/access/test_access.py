@@ -144,6 +144,7 @@ ROWS: dict[str, frozenset[str]] = {
     "DELETE /v1/remotes/<name>": NOBODY_ELSE,
     "PUT /v1/buckets/<bucket>/settings": ANY_KEY,
     "GET /v1/buckets/<bucket>/keys": frozenset(("owner", "admin")),
+    "GET /v1/buckets/<bucket>/audit": frozenset(("owner", "admin")),
     "GET /v1/buckets/<bucket>/access": frozenset(("owner", "admin")),
     "PUT /v1/buckets/<bucket>/keys/<key_id>": frozenset(("owner", "admin")),
     "DELETE /v1/buckets/<bucket>/keys/<key_id>": frozenset(("owner", "admin")),
