@@ -155,6 +155,12 @@ class Request(WebRequest):
     on_abandoned: Callable[[], None] | None = None
     """Called if the client closes or half-closes its connection before the response begins."""
 
+    received_bytes = 0
+    """The body bytes that have arrived so far. Those that follow the response do not count."""
+
+    sent_bytes = 0
+    """The body bytes that have been passed to the connection so far."""
+
     route: str = ""
     """The rule that matched the path, such as `/v1/buckets/<bucket>`, for metrics."""
 
@@ -304,6 +310,7 @@ class Request(WebRequest):
             data = self.make_head(status, [*response.headers, length_header])
             if self.method != b"HEAD":
                 data += body
+                self.sent_bytes = len(body)
         self.channel.send(data)
         self.finish()
 
@@ -326,6 +333,7 @@ class Request(WebRequest):
         """Send body data without waiting. Return False if the connection is blocked or closed."""
         if self.is_disconnected or self.channel.blocked:
             return False
+        self.sent_bytes += len(piece)
         self.channel.send(piece)
         return True
 
@@ -339,7 +347,9 @@ class Request(WebRequest):
                 return
             channel = self.channel
             data = head + piece[offset : offset + SEND_BYTES]  # No copy for a whole piece.
-            self._allowance.bytes_left -= len(data) - len(head)
+            body_bytes = len(data) - len(head)
+            self._allowance.bytes_left -= body_bytes
+            self.sent_bytes += body_bytes
             channel.send(data)
             head = b""
             if channel.blocked:
@@ -383,6 +393,7 @@ class Request(WebRequest):
                 self.channel.persistent = False
             self.begin(self.code, headers)
         if data and self.method != b"HEAD":
+            self.sent_bytes += len(data)
             self.channel.send(data)
 
     def abort(self) -> None:

@@ -208,6 +208,7 @@ class ForwarderConnection:
             return
         request = self.requests[message.number] = Request(channel, message.head)
         request.body = BufferedBody(message.body)
+        request.received_bytes = len(message.body)
         request.started -= message.age_s
         request.waited_s = max(0.0, site.reactor.seconds() - message.sent_at)
         site.router.serve(request)
