@@ -29,7 +29,6 @@ from dynamo.client.node_release import (
     check_access_release,
     check_bucket_release,
     check_cluster_release,
-    is_refusal_of_observer,
 )
 from dynamo.client.queue_wait import CHECK_INTERVAL_S, RequestTimeoutExtender
 from dynamo.text.phrases import escape_control_chars
@@ -293,8 +292,6 @@ class NodeClient:
         if code == "digest_mismatch":
             status = EXIT_FAILURE
         attempts = getattr(self._thread_state, "attempts", None)
-        if attempts and is_refusal_of_observer(attempts.path, detail):
-            detail += " The node runs an older release, which has no keys with `--observe`."
         is_rejected = response.status < 500 or response.headers["X-Dynamo-Outcome"] == "rejected"
         return Failure(
             detail if message else escape_control_chars(detail),

@@ -14,10 +14,6 @@ from dynamo.text.releases import OLDEST_RELEASE, release_sort_key
 RELEASE_ADVICE = f"Check that the node runs release {OLDEST_RELEASE} or later."
 
 _BUCKET_CHANGE = re.compile(r"PATCH /v1/buckets/[^/]+|DELETE /v1/buckets/[^/]+\?recursive=true")
-_OBSERVED = re.compile(
-    r"/v1/(cluster(/health)?|problems|events|redundancy|room|deliveries|deleted-buckets|rollback"
-    r"|trace|audit)"
-)
 
 
 class UnsupportedRelease(Failure):
@@ -65,8 +61,3 @@ def check_access_release(address: str, access: Mapping[str, Any]) -> None:
 def lacks_observers(release: str) -> bool:
     """Return True if a release is known, and has no keys with `--observe`."""
     return bool(release) and release_sort_key(release) <= release_sort_key(OLDEST_RELEASE)
-
-
-def is_refusal_of_observer(path: str, detail: str) -> bool:
-    """Return True if a node has asked for the admin token where an observer's key suffices now."""
-    return detail.endswith("That needs the admin token.") and bool(_OBSERVED.fullmatch(path))

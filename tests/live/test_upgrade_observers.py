@@ -49,9 +49,12 @@ async def test_an_observer_keeps_only_its_grants_after_a_rollback(tmp_path):
 
         await restart(LAST.code)
         assert await list_allowed("kept") == ["buckets/own/objects"]
-        for line, key in (("status", "kept"), ("key make new --observe", "")):
+        for line, key, reason in (
+            ("status", "kept", "needs the admin token"),
+            ("key make new --observe", "", "runs an older release"),
+        ):
             status, output = await dynamo(line, key)
-            assert (status != 0, "runs an older release" in output) == (True, True), output
+            assert (status != 0, reason in output) == (True, True), output
         await require(cluster, "PUT", "/v1/keys/changed/expiry", b'{"expires": "1d"}')
 
         await restart(ROOT)

@@ -71,6 +71,7 @@ def test_life_of_a_key_is_recorded_without_its_secrets(store: CommandedS3Cluster
         "name": "app",
         "expires": None,
         "create_buckets": True,
+        "observe": False,
         "disabled": False,
         "policy": None,
     }
