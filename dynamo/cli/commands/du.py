@@ -57,7 +57,8 @@ def command(session: Session, place: str | None, versions: bool) -> None:
     with ProgressBar(session.timing) as bar:
         for path in paths:
             old_count = total["old_versions"]
-            for entry in _list_entries(client, path, versions=versions):
+            list_entries = _list_unnamed_bucket if place is None else _list_entries
+            for entry in list_entries(client, path, versions=versions):
                 usage = _measure_entry(entry)
                 total.update(usage)
                 folder = f"{path.bucket}/" if place is None else _find_subfolder(path, entry["key"])
@@ -122,6 +123,22 @@ def _list_entries(
             warn_of_unchecked_file(path)
         elif failure.code != "no_such_file":
             raise
+
+
+def _list_unnamed_bucket(
+    client: NodeClient, path: StoredPath, *, versions: bool
+) -> Iterator[dict[str, Any]]:
+    """Yield the entries of a bucket that the user has not named, so a refusal must name it."""
+    try:
+        yield from _list_entries(client, path, versions=versions)
+    except Failure as failure:
+        if failure.is_refusal:
+            failure.message = (
+                "Without a path, this command lists the files of all buckets, and you may not list "
+                f"those of {escape_control_chars(path.bucket)}. `dynamo bucket ls` shows the size "
+                "of each bucket."
+            )
+        raise
 
 
 def _measure_entry(entry: Mapping[str, Any]) -> dict[str, int]:
