@@ -1,6 +1,7 @@
 """The directory and passphrase arguments common to all `dynamo backup` subcommands."""
 
 import os
+import re
 import sys
 from pathlib import Path
 
@@ -21,8 +22,21 @@ _PASSPHRASE_ADVICE = (
 )
 PASSPHRASE_VARIABLE = "DYNAMO_BACKUP_PASSPHRASE"
 
+
+def _read_folder(context: click.Context, parameter: click.Parameter, text: str) -> Path:
+    """Refuse a URL. As a path, it would name a folder such as `s3:`."""
+    if url := re.match("([A-Za-z][A-Za-z0-9+.-]*)://", text):
+        raise Failure(
+            f"A backup needs a directory, and {url[1]}:// addresses are not supported. To copy a "
+            "bucket to S3, use `dynamo mirror`. To keep a backup there, copy its directory with a "
+            "tool such as rclone.",
+            EXIT_USAGE,
+        )
+    return Path(text)
+
+
 with_folder = click.argument(
-    "path", type=click.Path(file_okay=False, path_type=Path), metavar="DIR"
+    "path", type=click.Path(file_okay=False), callback=_read_folder, metavar="DIR"
 )
 
 
