@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from dynamo.text.phrases import format_seconds
+from dynamo.text.phrases import format_seconds, render_names
 
 CLOCK_SKEW_S = 600
 """Clocks that differ by more than this are reported."""
@@ -16,4 +16,10 @@ def describe_last_backup(backup: Mapping[str, Any] | None) -> str:
     if backup["age_s"] < -CLOCK_SKEW_S:
         return f"Last backup: dated {backup['time']}, which is in the future. Check the clocks."
     prune_note = " That run could not prune: see `dynamo backup prune`." * backup["pruning_blocked"]
-    return f"Last backup: {format_seconds(max(backup['age_s'], 0))} ago.{prune_note}"
+    exclusion_note = ""
+    if excluded := backup.get("excluded"):
+        unnamed_count = excluded["count"] - len(excluded["names"])
+        names = [*excluded["names"], *[f"{unnamed_count:,} more"] * (unnamed_count > 0)]
+        exclusion_note = f", without {render_names(names)}"
+    age = format_seconds(max(backup["age_s"], 0))
+    return f"Last backup: {age} ago{exclusion_note}.{prune_note}"

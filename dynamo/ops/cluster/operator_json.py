@@ -7,6 +7,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from dynamo.kernel.interfaces import Liveness
+from dynamo.kernel.model.formats.last_backup import Exclusions
 from dynamo.kernel.redundancy.rules.availability import RequestKind
 from dynamo.kernel.redundancy.rules.shards import FileState
 from dynamo.ops.cluster.member_json import MemberJson
@@ -63,6 +64,8 @@ class BackupAgeJson(msgspec.Struct):
     age_s: float
     pruning_blocked: bool
     """True if the backup left expired snapshots for an operator to prune."""
+
+    excluded: Exclusions | msgspec.UnsetType = msgspec.UNSET
 
 
 class ClusterJson(msgspec.Struct):

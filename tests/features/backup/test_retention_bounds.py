@@ -44,3 +44,11 @@ def test_at_most_two_thirds_of_the_earlier_snapshots_go_unasked(count, is_unusua
 def test_the_last_copy_of_much_data_is_not_pruned_unasked(expired, retained, is_unusual):
     usages = [SnapshotUsage(*numbers) for numbers in retained]
     assert bool(explain_unusual_loss([SnapshotUsage(*expired)], usages)) == is_unusual
+
+
+def test_a_snapshot_is_compared_with_those_that_exclude_the_same_buckets():
+    full = SnapshotUsage(100, 1000, 0)
+    partial = SnapshotUsage(1, 10, 0, frozenset(("cache",)))
+    assert explain_unusual_loss([full, partial], [partial, partial, full]) == ""
+    assert explain_unusual_loss([full], [partial])
+    assert explain_unusual_loss([partial._replace(files=3)], [full, full, partial])

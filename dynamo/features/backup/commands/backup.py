@@ -20,6 +20,7 @@ from dynamo.features.backup.commands.make import make
 from dynamo.features.backup.commands.restore import restore
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import find_faults, verify_blobs
+from dynamo.features.backup.engine.exclusions import describe_exclusions
 from dynamo.features.backup.engine.progress import (
     BackupProgress,
     WarningCollector,
@@ -77,11 +78,21 @@ def ls(session: Session, path: Path, as_json: bool) -> None:
             render_number(summary["buckets"]),
             render_number(summary["files"]),
             "" if summary["damaged"] else render_size(summary["bytes"]),
-            "damaged" if summary["damaged"] else "" if summary["complete"] else "not complete",
+            _format_remark(summary),
         )
         for time_ms, summary in summaries.items()
     ]
-    print_table(("TIME", "CLUSTER", "BUCKETS", "FILES", "SIZE", ""), rows, "BUCKETS FILES SIZE")
+    header = ("TIME", "CLUSTER", "BUCKETS", "FILES", "SIZE", "NOTE")
+    print_table(header, rows, "BUCKETS FILES SIZE", wrapped="NOTE")
+
+
+def _format_remark(summary: dict[str, Any]) -> str:
+    if summary["damaged"]:
+        return "damaged"
+    remarks = [] if summary["complete"] else ["not complete"]
+    if names := summary["excluded"]:
+        remarks.append(f"without {render_names(names, len(names))}")
+    return ", ".join(remarks)
 
 
 def _describe_snapshot(repo: BackupRepository, time_ms: int) -> dict[str, Any]:
@@ -89,7 +100,7 @@ def _describe_snapshot(repo: BackupRepository, time_ms: int) -> dict[str, Any]:
         snapshot = repo.read_snapshot(time_ms)
         is_complete = pages.is_complete(repo, snapshot)
     except BackupFileDamaged:
-        null_fields = dict.fromkeys(("cluster", "buckets", "files", "bytes", "keep_s"))
+        null_fields = dict.fromkeys(("cluster", "buckets", "files", "bytes", "keep_s", "excluded"))
         return {"time": timestamp(time_ms), "complete": False, "damaged": True, **null_fields}
     totals = pages.sum_totals(repo, snapshot.buckets)
     return {
@@ -101,6 +112,7 @@ def _describe_snapshot(repo: BackupRepository, time_ms: int) -> dict[str, Any]:
         "files": totals.versions,
         "bytes": totals.size,
         "keep_s": snapshot.keep_ms // 1000,
+        "excluded": snapshot.excluded,
     }
 
 
@@ -133,11 +145,10 @@ def check(session: Session, path: Path, as_json: bool) -> None:
                 )
         damaged_files = [
             *repo.damaged_headers(),
-            *(f"{STATES}/{snapshot_file_name(time_ms)}" for time_ms in sorted(damaged_times)),
+            *_list_snapshot_files(sorted(damaged_times)),
         ]
-        missing_files = [
-            f"{STATES}/{snapshot_file_name(time_ms)}" for time_ms in repo.list_missing_snapshots()
-        ]
+        missing_files = _list_snapshot_files(repo.list_missing_snapshots())
+        exclusions = describe_exclusions(repo.read_newest())
         if repo.read_checkpoint() is not None:
             warnings.add("The latest `dynamo backup make` has failed, or is still running.")
     if older_names := [
@@ -159,8 +170,12 @@ def check(session: Session, path: Path, as_json: bool) -> None:
     print_message(
         f"The backup is intact: {format_count(len(times), 'snapshot')} in "
         f"{format_size(progress.counts['bytes'])}. The newest is from "
-        f"{format_snapshot_time(times[-1], now)}."
+        f"{format_snapshot_time(times[-1], now)}.{exclusions}"
     )
+
+
+def _list_snapshot_files(times: list[int]) -> list[str]:
+    return [f"{STATES}/{snapshot_file_name(time_ms)}" for time_ms in times]
 
 
 def _require_intact(

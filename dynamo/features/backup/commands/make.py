@@ -11,6 +11,7 @@ import click
 from msgspec.structs import replace
 
 from dynamo.cli_support.option_types import PROTECTION, QuantityType
+from dynamo.cli_support.path_arguments import BUCKET_NAME
 from dynamo.cli_support.session import Session, with_cluster
 from dynamo.cli_support.terminal import ProgressBar, print_message
 from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_USAGE, Failure
@@ -19,7 +20,8 @@ from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import require_intact
 from dynamo.features.backup.engine.cluster_client import BackupClient
 from dynamo.features.backup.engine.create import BackupRun
-from dynamo.features.backup.engine.losses import describe_losses
+from dynamo.features.backup.engine.exclusions import check_exclusions, find_last_copies
+from dynamo.features.backup.engine.losses import describe_loss
 from dynamo.features.backup.engine.progress import (
     BackupProgress,
     WarningCollector,
@@ -37,9 +39,15 @@ from dynamo.features.backup.engine.repository import (
 from dynamo.features.backup.rules.manifest import Catalog
 from dynamo.features.backup.rules.snapshots import BackupState, snapshot_file_name
 from dynamo.features.backup.status_line import CLOCK_SKEW_S
-from dynamo.kernel.model.formats.last_backup import LastBackup
+from dynamo.kernel.model.formats.last_backup import EXCLUDED_NAMES_MAX, Exclusions, LastBackup
 from dynamo.runtime.paths import exists
-from dynamo.text.phrases import format_count, format_names, format_seconds, format_size
+from dynamo.text.phrases import (
+    format_count,
+    format_names,
+    format_seconds,
+    format_size,
+    render_names,
+)
 from dynamo.text.quantities import refuse_ambiguous_minutes
 from dynamo.text.timestamps import timestamp
 
@@ -74,6 +82,13 @@ def _read_retention(text: str) -> _Retention:
     help="Retention: prune a snapshot this long after the next one was made, such as 180d. "
     "Later runs remember it.  [default: 30d]",
 )
+@click.option(
+    "--exclude",
+    multiple=True,
+    type=BUCKET_NAME,
+    metavar="BUCKET",
+    help="Leave this bucket out of this snapshot. Later runs do not remember it. Can be repeated.",
+)
 @click.option("--compare", is_flag=True, help="Compare all files, not only the changed ones.")
 @click.option("--new-cluster", is_flag=True, help="This cluster replaces the one saved in DIR.")
 @click.option("--yes", "-y", is_flag=True, help="Prune even an unusually large amount of data.")
@@ -82,6 +97,7 @@ def make(
     session: Session,
     path: Path,
     keep: _Retention | None,
+    exclude: tuple[str, ...],
     compare: bool,
     new_cluster: bool,
     yes: bool,
@@ -93,25 +109,46 @@ def make(
 
     Only a complete backup prunes. Deleting much more than a regular run needs confirmation.
     """
+    excluded = tuple(sorted(set(exclude)))
     with closing(BackupClient(session)) as client:
         catalog = client.read_catalog()
         with open_to_write(path, read_passphrase) as repo:
             # Use the earlier clock, so that one fast clock cannot expire snapshots.
             pruner = Pruner(repo, min(catalog.now_ms, int(session.timing.wall() * 1000)))
             job = _BackupJob(
-                client, repo, catalog, pruner, keep or _Retention(), compare, new_cluster, yes
+                client,
+                repo,
+                catalog,
+                pruner,
+                keep or _Retention(),
+                excluded,
+                compare,
+                new_cluster,
+                yes,
             )
             snapshot = job.run()
             totals = pages.sum_totals(repo, snapshot.buckets)
-    if session.as_json:
+    _print_summary(job, snapshot, totals, as_json=session.as_json)
+    # A damaged backup fails the job. Pruning that only awaits a decision or a reader does not.
+    failure = job.prune_failure
+    if keep and failure and failure.exit_code not in (EXIT_USAGE, EXIT_TEMPFAIL):
+        raise Failure("The snapshot is saved, but --keep was not applied.", failure.exit_code)
+
+
+def _print_summary(
+    job: _BackupJob, snapshot: BackupState, totals: pages.SavedTotals, *, as_json: bool
+) -> None:
+    """Print the result of a run. Raise `Failure` if its snapshot is not complete."""
+    if as_json:
         report = {
             "time": timestamp(snapshot.time_ms),
             "complete": not job.unreadable_summary,
-            "added": repo.added_bytes,
+            "added": job.repo.added_bytes,
             "files": totals.versions,
             "bytes": totals.size,
-            "pruned": pruner.pruned_count,
-            "freed": pruner.freed_bytes,
+            "excluded": snapshot.excluded,
+            "pruned": job.pruner.pruned_count,
+            "freed": job.pruner.freed_bytes,
             "warnings": job.warnings.messages,
         }
         click.echo(json.dumps(report))
@@ -124,15 +161,12 @@ def make(
     retention_phrase = f"for {format_seconds(snapshot.keep_ms / 1000)}"
     if job.prune_failure:
         retention_phrase = "until the warning above is resolved"
+    exclusion_phrase = f", without {render_names(job.excluded)}" if job.excluded else ""
     print_message(
-        f"Saved {format_count(len(snapshot.buckets), 'bucket')}: "
-        f"{format_count_and_size(totals.versions, totals.size)}. New in {path}: "
-        f"{format_size(repo.added_bytes)}. Earlier snapshots are kept {retention_phrase}."
+        f"Saved {format_count(len(snapshot.buckets), 'bucket')}{exclusion_phrase}: "
+        f"{format_count_and_size(totals.versions, totals.size)}. New in {job.repo.path}: "
+        f"{format_size(job.repo.added_bytes)}. Earlier snapshots are kept {retention_phrase}."
     )
-    # A damaged backup fails the job. Pruning that only awaits a decision or a reader does not.
-    failure = job.prune_failure
-    if keep and failure and failure.exit_code not in (EXIT_USAGE, EXIT_TEMPFAIL):
-        raise Failure("The snapshot is saved, but --keep was not applied.", failure.exit_code)
 
 
 @attrs.define(eq=False)
@@ -144,6 +178,7 @@ class _BackupJob:
     catalog: Catalog
     pruner: Pruner
     retention: _Retention
+    excluded: tuple[str, ...]
     compares_all: bool
     is_new_cluster: bool
     is_confirmed: bool
@@ -162,6 +197,7 @@ class _BackupJob:
         repo = self.repo
         previous_snapshot = repo.read_newest()
         has_garbage = repo.is_dirty()
+        check_exclusions(repo, self.catalog, self.excluded, self.warnings)
         self._check_setup()
         try:
             snapshot = self._save_snapshot()
@@ -179,6 +215,7 @@ class _BackupJob:
         if not has_garbage:
             repo.mark_clean()
         snapshot = self._prune(snapshot)
+        self._print_last_copies(snapshot)
         self._report_backup()
         if repo.is_dirty():
             self._collect_garbage()
@@ -210,14 +247,16 @@ class _BackupJob:
             )
 
     def _save_snapshot(self) -> BackupState:
-        if names := format_names(self.catalog.migrating):
+        if names := format_names(set(self.catalog.migrating).difference(self.excluded)):
             self.warnings.add(
                 f"These buckets are skipped, because their migration is unfinished: {names}. "
                 "Back up again after `dynamo migrate --finish`."
             )
         with ProgressBar(self.client.timing, in_bytes=True) as bar:
             progress = BackupProgress(bar)
-            run = BackupRun(self.client, self.repo, progress, self.catalog, self.compares_all)
+            run = BackupRun(
+                self.client, self.repo, progress, self.catalog, self.compares_all, self.excluded
+            )
             snapshot = run.run(
                 self.pruner.now_ms, self.retention.duration_ms, is_new_cluster=self.is_new_cluster
             )
@@ -225,14 +264,33 @@ class _BackupJob:
         return snapshot
 
     def _warn_of_losses(self, previous: BackupState, snapshot: BackupState) -> None:
-        now = self.client.timing.wall()
+        """Compare each bucket with its last copy, unless it is excluded and still exists."""
         keep_ms = self.retention.duration_ms or snapshot.keep_ms
-        for loss in describe_losses(self.repo, previous, snapshot):
-            self.warnings.add(
-                f"Deleted since the last backup: {loss}. The snapshot of "
-                f"{format_snapshot_time(previous.time_ms, now)} has the data, and is kept until "
-                f"{format_snapshot_time(snapshot.time_ms + keep_ms, now)}."
-            )
+        names = {state.bucket.name for state in previous.buckets}
+        names -= {bucket.name for bucket in self.catalog.buckets}.intersection(self.excluded)
+        names |= set(previous.excluded).difference(self.excluded)
+        new_states = {state.bucket.name: state for state in snapshot.buckets}
+        for name, copy in sorted(find_last_copies(self.repo, names, snapshot.time_ms).items()):
+            if loss := describe_loss(self.repo, copy.state, new_states.get(name)):
+                self.warnings.add(
+                    f"Deleted since the last backup: {loss}. The snapshot of "
+                    f"{self._format_time(copy.time_ms)} has the data, and is kept until "
+                    f"{self._format_time(copy.superseded_ms + keep_ms)}."
+                )
+
+    def _print_last_copies(self, snapshot: BackupState) -> None:
+        copies = find_last_copies(self.repo, self.excluded)
+        for name in self.excluded:
+            whereabouts = "No snapshot has it."
+            if copy := copies.get(name):
+                whereabouts = (
+                    f"Its last snapshot, of {self._format_time(copy.time_ms)}, is kept until "
+                    f"{self._format_time(copy.superseded_ms + snapshot.keep_ms)}."
+                )
+            print_message(f"{name} is excluded. {whereabouts}")
+
+    def _format_time(self, time_ms: int) -> str:
+        return format_snapshot_time(time_ms, self.client.timing.wall())
 
     def _collect_garbage(self) -> bool:
         """Delete unreferenced blobs. Return True if any space was freed."""
@@ -277,9 +335,10 @@ class _BackupJob:
         )
 
     def _report_backup(self) -> None:
+        backup = LastBackup(self.pruner.now_ms, self.prune_failure is not None)
+        if names := self.excluded:
+            backup = replace(backup, excluded=Exclusions(len(names), names[:EXCLUDED_NAMES_MAX]))
         try:
-            self.client.record_backup(
-                LastBackup(self.pruner.now_ms, self.prune_failure is not None)
-            )
+            self.client.record_backup(backup)
         except Failure as failure:
             self.warnings.add(f"`dynamo status` will not show this backup. {failure.message}")

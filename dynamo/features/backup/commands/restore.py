@@ -20,6 +20,7 @@ from dynamo.features.backup.commands.arguments import (
     with_folder,
 )
 from dynamo.features.backup.engine.cluster_client import BackupClient
+from dynamo.features.backup.engine.exclusions import LastCopy, describe_exclusions, find_last_copies
 from dynamo.features.backup.engine.progress import format_counts, format_snapshot_time, warn
 from dynamo.features.backup.engine.repository import (
     BackupFileDamaged,
@@ -99,7 +100,10 @@ def restore(
         _confirm_risks(run, empty_buckets, yes or options.is_dry_run)
         counts = run.run(empty_buckets)
         if session.as_json:
-            click.echo(json.dumps({category: counts[category] for category in _JSON_COUNTERS}))
+            report = {category: counts[category] for category in _JSON_COUNTERS}
+            click.echo(json.dumps({**report, "excluded": snapshots.selected.excluded}))
+        if not bucket:
+            _warn_of_exclusions(snapshots, now)
         problem = _suggest_snapshots(snapshots, options, has_restored=bool(counts["restored"]))
     _print_summary(counts, options)
     if problem:
@@ -184,6 +188,21 @@ def _confirm_risks(run: RestoreRun, empty_buckets: list[str], yes: bool) -> None
         )
 
 
+def _warn_of_exclusions(snapshots: SnapshotBrowser, now: float) -> None:
+    excluded = snapshots.selected.excluded
+    copies = find_last_copies(snapshots.repo, excluded)
+    for name in excluded:
+        advice = _suggest_copy(copies.get(name), now)
+        warn(f"The bucket {name} was excluded from this snapshot, and is not restored. {advice}")
+
+
+def _suggest_copy(copy: LastCopy | None, now: float) -> str:
+    if copy is None:
+        return "No other snapshot has it."
+    as_of = format_snapshot_time(copy.time_ms, now)
+    return f"To get its newest copy, restore that bucket with --as-of '{as_of}'."
+
+
 def _suggest_snapshots(
     snapshots: SnapshotBrowser, options: RestoreOptions, *, has_restored: bool
 ) -> str:
@@ -195,7 +214,8 @@ def _suggest_snapshots(
     has_files = False
     is_elsewhere = False
     saved_buckets = {state.bucket.name: state for state in snapshots.selected.buckets}
-    bucket_names = sorted({*saved_buckets, *snapshots.list_earlier_buckets()})
+    known_names = {*saved_buckets, *snapshots.list_earlier_buckets()}
+    bucket_names = sorted(known_names.difference(snapshots.selected.excluded))
     for name in [options.bucket] if options.bucket else bucket_names:
         if name in saved_buckets and snapshots.has_files(saved_buckets[name].indexes, prefix):
             # A restore that changes nothing has probably missed the files that the user wants.
@@ -270,12 +290,9 @@ def _find_future_snapshots(
                     yield time_ms
 
 
-def _choose_snapshot(
-    repo: BackupRepository, as_of: str | None, options: RestoreOptions, now: float
-) -> BackupState:
-    """Select the snapshot to restore, and print which one it is."""
+def _list_candidates(repo: BackupRepository, as_of: str | None, now: float) -> list[int]:
+    """Return the times of the snapshots up to `as_of`. Fail if there is none."""
     times = require_snapshots(repo)
-    bucket = options.bucket
     if as_of is not None:
         try:
             last_ms = read_timestamp_range(as_of, now, is_local=True)[1]
@@ -293,6 +310,15 @@ def _choose_snapshot(
                 EXIT_NOT_FOUND,
             )
         times = [time_ms for time_ms in times if time_ms <= last_ms]
+    return times
+
+
+def _choose_snapshot(
+    repo: BackupRepository, as_of: str | None, options: RestoreOptions, now: float
+) -> BackupState:
+    """Select the snapshot to restore, and print which one it is."""
+    times = _list_candidates(repo, as_of, now)
+    bucket = options.bucket
     newest_name = format_snapshot_time(times[-1], now)
     reason = ""
     for time_ms in reversed(times):
@@ -301,6 +327,12 @@ def _choose_snapshot(
         except BackupFileDamaged:
             reason = reason or f"The snapshot of {newest_name} is damaged."
             continue
+        if bucket in snapshot.excluded and not reason:
+            advice = _suggest_copy(find_last_copies(repo, [bucket]).get(bucket), now)
+            raise Failure(
+                f"The bucket {bucket!r} was excluded from the snapshot of {newest_name}. {advice}",
+                EXIT_NOT_FOUND,
+            )
         if bucket and all(state.bucket.name != bucket for state in snapshot.buckets):
             reason = reason or f"The snapshot of {newest_name} has no bucket named {bucket!r}."
         elif reason:
@@ -313,7 +345,7 @@ def _choose_snapshot(
             buckets = format_count(len(snapshot.buckets), "bucket")
             print_message(
                 f"Using the snapshot of {snapshot.catalog.cluster} from {newest_name}, "
-                f"with {buckets}."
+                f"with {buckets}.{describe_exclusions(snapshot)}"
             )
             return snapshot
     raise Failure(f"{reason} No earlier one is suitable.", EXIT_NOT_FOUND)

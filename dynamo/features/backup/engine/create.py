@@ -12,6 +12,7 @@ from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.bucket_backup import BucketSaver
 from dynamo.features.backup.engine.cluster_client import BackupClient
+from dynamo.features.backup.engine.exclusions import find_last_copies
 from dynamo.features.backup.engine.progress import BackupProgress, format_count_and_size
 from dynamo.features.backup.engine.repository import BackupRepository
 from dynamo.features.backup.engine.revocations import save_segments
@@ -44,6 +45,7 @@ class BackupRun:
     progress: BackupProgress
     catalog: Catalog
     compares_all: bool = False
+    excluded: tuple[str, ...] = ()
 
     _snapshot: BackupState = attrs.field(init=False)
     """The new snapshot, without its buckets."""
@@ -90,14 +92,19 @@ class BackupRun:
                 )
             if base.catalog.births != catalog.births:
                 self._buckets = {n: replace(b, position="") for n, b in self._buckets.items()}
+            # A bucket that is included again continues from its last snapshot.
+            returning_names = set(base.excluded).difference(self.excluded, self._buckets)
+            for name, copy in find_last_copies(self.repo, returning_names).items():
+                self._buckets[name] = replace(copy.state, position="")
         self.repo.mark_dirty()
         catalog = save_segments(self.client, self.repo, catalog, base.catalog if base else None)
-        self.catalog = catalog
+        buckets = tuple(bucket for bucket in catalog.buckets if bucket.name not in self.excluded)
+        self.catalog = replace(catalog, buckets=buckets)
         time_ms = max([now_ms, *(snapshot_ms + 1 for snapshot_ms in self.repo.list_snapshots())])
         # A shorter retention is stored only after pruning has applied it.
         keep_ms = (keep_ms or KEEP_MS) if base is None else max(keep_ms or 0, base.keep_ms)
         self._snapshot = BackupState(
-            time_ms, keep_ms, replace(catalog, buckets=(), migrating=()), ()
+            time_ms, keep_ms, replace(catalog, buckets=(), migrating=()), (), excluded=self.excluded
         )
         self._checkpointed_at = timing.now()
         if base is not None:

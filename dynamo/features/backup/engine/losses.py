@@ -5,28 +5,25 @@ from contextlib import suppress
 
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.repository import BackupFileDamaged, BackupRepository
-from dynamo.features.backup.rules.snapshots import BackupState, BucketState
+from dynamo.features.backup.rules.snapshots import BucketState
 from dynamo.features.record_transfer.rules.records import SavedRecord
 from dynamo.text.phrases import format_count
 
 
-def describe_losses(repo: BackupRepository, old: BackupState, new: BackupState) -> Iterator[str]:
-    """Describe each bucket that lost most of its data. New files do not offset deleted ones."""
-    new_buckets = {state.bucket.name: state for state in new.buckets}
-    for old_state in old.buckets:
-        name = old_state.bucket.name
-        totals = pages.sum_totals(repo, [old_state])
-        new_state = new_buckets.get(name)
-        if new_state is None or new_state.bucket.created_ms != old_state.bucket.created_ms:
-            yield f"the bucket {name}" + " (a new one has its name)" * (new_state is not None)
-            continue
-        lost_files = lost_bytes = 0
-        with suppress(BackupFileDamaged):
-            for record in _find_deleted(repo, old_state, new_state):
-                lost_files = lost_files + len(record.versions)
-                lost_bytes = lost_bytes + record.size
-        if 2 * lost_files > totals.versions or 2 * lost_bytes > totals.size:
-            yield f"{lost_files:,} of {format_count(totals.versions, 'file')} in {name}"
+def describe_loss(repo: BackupRepository, old: BucketState, new: BucketState | None) -> str:
+    """Describe the loss if most of a bucket is gone, or return "". New files do not offset it."""
+    name = old.bucket.name
+    if new is None or new.bucket.created_ms != old.bucket.created_ms:
+        return f"the bucket {name}" + " (a new one has its name)" * (new is not None)
+    totals = pages.sum_totals(repo, [old])
+    lost_files = lost_bytes = 0
+    with suppress(BackupFileDamaged):
+        for record in _find_deleted(repo, old, new):
+            lost_files = lost_files + len(record.versions)
+            lost_bytes = lost_bytes + record.size
+    if 2 * lost_files > totals.versions or 2 * lost_bytes > totals.size:
+        return f"{lost_files:,} of {format_count(totals.versions, 'file')} in {name}"
+    return ""
 
 
 def _find_deleted(

@@ -9,11 +9,13 @@ from contextlib import closing, suppress
 from typing import NamedTuple
 
 import attrs
+from msgspec.structs import replace
 
 from dynamo.cli_support.terminal import print_message
 from dynamo.client.failure import EXIT_TEMPFAIL, Failure
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import require_intact
+from dynamo.features.backup.engine.exclusions import find_last_copies
 from dynamo.features.backup.engine.progress import WarningCollector, format_snapshot_time
 from dynamo.features.backup.engine.repository import STATES, BackupFileDamaged, BackupRepository
 from dynamo.features.backup.engine.revocations import list_revocation_blobs
@@ -21,7 +23,7 @@ from dynamo.features.backup.rules import retention
 from dynamo.features.backup.rules.retention import SnapshotUsage
 from dynamo.features.backup.rules.snapshots import BackupState, snapshot_file_name
 from dynamo.features.record_transfer.rules.records import StoredPiece
-from dynamo.text.phrases import format_count, format_seconds, format_size
+from dynamo.text.phrases import format_count, format_seconds, format_size, render_names
 
 
 class PrunePlan(NamedTuple):
@@ -77,16 +79,23 @@ class Pruner:
                 timing_concern = retention.explain_unusual_timing(
                     times, expired, keep_ms, self.now_ms
                 )
+            # Buckets that were excluded for a whole retention period are meant to expire.
+            dropped = frozenset.intersection(*(usage.excluded for usage in retained))
             loss_concern = retention.explain_unusual_loss(
-                references.measure_expired(expired), retained
+                references.measure_expired(expired, dropped), retained
             )
             summary = (
                 f"A retention of {format_seconds(keep_ms / 1000)} deletes {len(expired)} of "
                 f"{len(times)} snapshots, up to "
                 f"{format_snapshot_time(max(expired), self.now_ms / 1000)}."
             )
+            last_copies = render_names(sorted(find_last_copies(self.repo, dropped)))
+            if last_copies:
+                summary += f" The others exclude {last_copies}."
             if approve(PrunePlan(summary, f"{timing_concern} {loss_concern}".strip())):
                 self._sweep(expired, references)
+                if last_copies:
+                    self.warnings.add(f"The last snapshot with {last_copies} has been pruned.")
 
     def _list_snapshots(self) -> list[int]:
         """Return all snapshot times. Fail if one is missing, since it may yet be recovered."""
@@ -158,7 +167,7 @@ class _LiveBlobMarker:
         """Add the blobs of these snapshots to `live_blobs`. Return their usage, newest first."""
         try:
             return [
-                self._mark_snapshot(time_ms, self.live_blobs)
+                self._mark_snapshot(self._repo.read_snapshot(time_ms), self.live_blobs)
                 for time_ms in sorted(times, reverse=True)
             ]
         except BackupFileDamaged as error:
@@ -166,16 +175,23 @@ class _LiveBlobMarker:
                 f"Nothing was pruned, because {error} is damaged. Run `dynamo backup check`."
             ) from None
 
-    def measure_expired(self, times: Collection[int]) -> list[SnapshotUsage]:
+    def measure_expired(
+        self, times: Collection[int], ignored_buckets: frozenset[str]
+    ) -> list[SnapshotUsage]:
         """Return the usage of the expired snapshots that are readable. Call `mark_live` first."""
         usages = []
         for time_ms in sorted(times, reverse=True):
             with suppress(BackupFileDamaged):
-                usages.append(self._mark_snapshot(time_ms, self._expired_blobs))
+                snapshot = self._repo.read_snapshot(time_ms)
+                buckets = tuple(s for s in snapshot.buckets if s.bucket.name not in ignored_buckets)
+                excluded = (*snapshot.excluded, *ignored_buckets)
+                snapshot = replace(snapshot, buckets=buckets, excluded=excluded)
+                usages.append(self._mark_snapshot(snapshot, self._expired_blobs))
         return usages
 
-    def _mark_snapshot(self, time_ms: int, marked_blobs: pages.DiskBackedNameSet) -> SnapshotUsage:
-        snapshot = self._repo.read_snapshot(time_ms)
+    def _mark_snapshot(
+        self, snapshot: BackupState, marked_blobs: pages.DiskBackedNameSet
+    ) -> SnapshotUsage:
         size = 0
         for blob, is_content in self._list_references(snapshot):
             name = self._repo.blob_name(blob)
@@ -184,7 +200,8 @@ class _LiveBlobMarker:
         self._content_size += size
         totals = pages.sum_totals(self._repo, snapshot.buckets)
         # The totals count duplicate content repeatedly.
-        return SnapshotUsage(totals.versions, min(totals.size, self._content_size), size)
+        content_size = min(totals.size, self._content_size)
+        return SnapshotUsage(totals.versions, content_size, size, frozenset(snapshot.excluded))
 
     def _list_references(self, snapshot: BackupState) -> Iterator[tuple[StoredPiece, bool]]:
         """Yield (blob, is_file_content) for a snapshot, skipping indexes and pages already seen."""

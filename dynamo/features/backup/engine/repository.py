@@ -172,10 +172,13 @@ class BackupRepository:
 
     def read_newest(self) -> BackupState | None:
         """Return the newest readable snapshot, or None."""
+        return next(self.read_newest_first(), None)
+
+    def read_newest_first(self) -> Iterator[BackupState]:
+        """Yield the readable snapshots."""
         for time_ms in reversed(self.list_snapshots()):
             with suppress(BackupFileDamaged):
-                return self.read_snapshot(time_ms)
-        return None
+                yield self.read_snapshot(time_ms)
 
     def read_checkpoint(self) -> BackupState | None:
         """Return the checkpoint of an unfinished run, or None."""

@@ -31,6 +31,9 @@ class SnapshotUsage(NamedTuple):
     last_copy_size: int
     """The bytes of file content that no later snapshot has."""
 
+    excluded: frozenset[str] = frozenset()
+    """The buckets that the figures leave out on purpose."""
+
 
 def find_expired_snapshots(
     times: Sequence[int], keep_ms: int, now_ms: int, incomplete: Collection[int] = ()
@@ -74,10 +77,12 @@ def explain_unusual_loss(
 ) -> str:
     """Explain why pruning would delete unusually much data, or return "". `retained` is newest
     first."""
-    files = max(retained[0].files, median_low(usage.files for usage in retained))
-    size = max(retained[0].size, median_low(usage.size for usage in retained))
-    turnover = max((usage.last_copy_size for usage in retained[1:]), default=0)
     for usage in expired:
+        # A snapshot is not smaller through a loss if it only excludes more.
+        peers = [peer for peer in retained if peer.excluded == usage.excluded] or retained
+        files = max(peers[0].files, median_low(peer.files for peer in peers))
+        size = max(peers[0].size, median_low(peer.size for peer in peers))
+        turnover = max((peer.last_copy_size for peer in peers[1:]), default=0)
         has_shrunk = usage.files > 2 * files or usage.size > 2 * size
         if has_shrunk or usage.last_copy_size > max(usage.size / 2, TURNOVER_FACTOR * turnover):
             return (

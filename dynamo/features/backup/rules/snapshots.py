@@ -87,6 +87,9 @@ class BackupState(msgspec.Struct, frozen=True):
     is_checkpoint: bool = False
     """True for the checkpoint of an unfinished backup, so it cannot be mistaken for a snapshot."""
 
+    excluded: tuple[str, ...] = ()
+    """The buckets that this run was told to leave out. `buckets` lacks them."""
+
 
 def snapshot_file_name(time_ms: int) -> str:
     return f"{_EPOCH + time_ms * _MS:%Y-%m-%dT%H-%M-%S}.{time_ms % 1000:03}Z"
