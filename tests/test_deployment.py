@@ -532,6 +532,40 @@ def test_the_critical_alert_names_the_node_of_a_failed_disk(tmp_path: Path) -> N
     run("promtool", "test", "rules", tmp_path / "test.yml")
 
 
+@pytest.mark.long
+def test_the_quota_alert_waits_out_estimates(tmp_path: Path) -> None:
+    buckets = {  # The quota, and the sizes that three nodes report.
+        "near": (100, ["90x30", "90x30", "0x30"]),
+        "frozen": (0, ["0x30"] * 3),
+        "below": (100, ["89x30", "89x30", "120x30"]),
+        "spike": (100, ["80x5 99x12 80x11"] * 3),
+    }
+    series = [
+        {"series": f'dynamo_bucket_{metric}{{bucket="{name}",instance="n{node}"}}', "values": text}
+        for name, (quota, sizes) in buckets.items()
+        for node, size in enumerate(sizes)
+        for metric, text in (("bytes", size), ("quota_bytes", f"{quota}x30"))
+    ]
+    series.append({"series": 'dynamo_bucket_bytes{bucket="free",instance="n0"}', "values": "9x30"})
+    alerts = [
+        {
+            "exp_labels": {"severity": "warning", "bucket": name},
+            "exp_annotations": {
+                "summary": f"Bucket {name} uses at least 90 % of its quota.",
+                "description": "Delete data, or raise the quota. `dynamo doctor` says how.",
+            },
+        }
+        for name in ("near", "frozen")
+    ]
+    checks = [
+        {"eval_time": time, "alertname": "DynamoBucketNearQuota", "exp_alerts": expected}
+        for time, expected in (("14m", []), ("18m", alerts), ("25m", alerts))
+    ]
+    test = {"interval": "1m", "input_series": series, "alert_rule_test": checks}
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))
+    run("promtool", "test", "rules", tmp_path / "test.yml")
+
+
 def test_a_node_has_each_metric_of_the_rules_and_the_dashboard() -> None:
     s3 = S3Cluster(1)
     s3.make_bucket()

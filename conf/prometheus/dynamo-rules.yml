@@ -106,6 +106,17 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} left."
           description: A full node stores no new files. `dynamo doctor` says how to free space.
+      - alert: DynamoBucketNearQuota
+        # While nodes are down or join, sizes are estimates. The median and the delay smooth them.
+        # The clamps make a quota of 0 count as full.
+        expr: >-
+          quantile by (cluster, bucket) (0.5,
+            clamp_min(dynamo_bucket_bytes, 1) / clamp_min(dynamo_bucket_quota_bytes, 1)) >= 0.9
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Bucket {{ $labels.bucket }} uses at least 90 % of its quota."
+          description: Delete data, or raise the quota. `dynamo doctor` says how.
 
   - name: dynamo-backups
     rules:

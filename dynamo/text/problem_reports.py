@@ -16,6 +16,7 @@ SEED_VETOED = "seed_vetoed"
 """The code for two stores that collide, and both serve."""
 
 MIGRATION_UNFINISHED = "migration_unfinished"
+BUCKET_NEAR_QUOTA = "bucket_near_quota"
 
 OUTAGE_CODES = ("quorum_lost", "partitions_unreadable", "buckets_unavailable")
 """The problems that say which requests fail."""
@@ -25,8 +26,9 @@ REDUNDANCY_CODES = ("redundancy_degraded", "redundancy_unknown")
 SURVEY_CODES = (
     *REDUNDANCY_CODES,
     *("fragments_missing", "files_lost", "partitions_unreadable", "buckets_unavailable"),
+    BUCKET_NEAR_QUOTA,
 )
-"""The results of a redundancy survey. Only the node that was asked first has a current one."""
+"""The results of asking all members. Only the node that was asked first has current ones."""
 
 MAINTENANCE_PREFIXES = ("rebuild_", "snapshot_")
 """Begin the codes of automatic rebuilds and of the hold for snapshots, which every node reports."""

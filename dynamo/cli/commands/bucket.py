@@ -47,6 +47,7 @@ from dynamo.text.phrases import (
     render_size,
 )
 from dynamo.text.quantities import DAY_S
+from dynamo.text.quotas import percent_used
 
 QUORUM_PROPERTIES = ("n", "r", "w", "conflicts", "quorum")
 """The properties that decide how many nodes a request needs."""
@@ -474,11 +475,13 @@ def print_buckets(session: Session) -> None:
     }
     summaries = [(bucket.get("anonymous_access") or {}).get("summary") for bucket in buckets]
     has_open_bucket = any(summaries)
+    has_quota = any(bucket.get("max_bytes") is not None for bucket in buckets)
     rows = [
         (
             bucket["name"] + "/",
             _mark_approximate(bucket, render_number(bucket.get("objects"))),
             _mark_approximate(bucket, render_size(bucket.get("bytes"))),
+            *[_describe_quota(bucket)] * has_quota,
             str(bucket.get("n") or "default"),
             *[code_names.get(bucket["name"], "off")] * bool(code_names),
             bucket["conflicts"],
@@ -493,17 +496,29 @@ def print_buckets(session: Session) -> None:
         "BUCKET",
         "FILES",
         "SIZE",
+        *["QUOTA"] * has_quota,
         "REPLICAS",
         *["CODE"] * bool(code_names),
         "CONFLICTS",
         "CREATED",
         *["WITHOUT A KEY"] * has_open_bucket,
     )
-    print_table(header, rows, right="FILES SIZE")
+    print_table(header, rows, right="FILES SIZE QUOTA")
     if not is_exact:
         click.echo(
             "~ approximate: a node is down or still counting, or the bucket has many versions"
         )
+
+
+def _describe_quota(bucket: Any) -> str:
+    """Return the share of its quota that a bucket uses, such as "95 % of 20 MB"."""
+    max_bytes = bucket.get("max_bytes")
+    if max_bytes is None:
+        return MISSING
+    if bucket.get("bytes") is None:
+        return render_size(max_bytes)
+    percent = percent_used(bucket["bytes"], max_bytes)
+    return _mark_approximate(bucket, f"{percent} % of {render_size(max_bytes)}")
 
 
 def _describe_contents(bucket: Any) -> str:

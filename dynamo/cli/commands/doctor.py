@@ -28,6 +28,7 @@ from dynamo.client.network_errors import Unreachable
 from dynamo.client.node_client import NodeClient
 from dynamo.runtime.paths import exists
 from dynamo.text.phrases import escape_control_chars, render_local_time
+from dynamo.text.problem_reports import BUCKET_NEAR_QUOTA
 
 
 @click.command()
@@ -128,7 +129,8 @@ def _print_problem(session: Session, problem: Mapping[str, Any], ring_commands: 
     _print_line(problem["severity"], problem["says"])
     if problem["means"]:
         print_text(problem["means"], prefix="      ")
-    if problem.get("since"):
+    # Quotas are checked only on request, so it is unknown when a bucket came near its own.
+    if problem.get("since") and problem["code"] != BUCKET_NEAR_QUOTA:
         click.echo(f"      Since {render_local_time(problem['since'], session.timing.wall())}.")
     for remedy in problem["do"]:
         if remedy["command"] in ring_commands:

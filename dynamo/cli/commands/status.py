@@ -40,6 +40,7 @@ from dynamo.text.phrases import (
     render_with_verb,
 )
 from dynamo.text.problem_reports import (
+    BUCKET_NEAR_QUOTA,
     HEALTH_UNKNOWN,
     MAINTENANCE_PREFIXES,
     MIGRATION_UNFINISHED,
@@ -125,6 +126,8 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     if diagnosis.tolerance:
         print_text(diagnosis.tolerance)
     for says in sorted({p["says"] for p in problems if p["code"] == MIGRATION_UNFINISHED}):
+        print_text(says)
+    for says in (p["says"] for p in problems if p["code"] == BUCKET_NEAR_QUOTA):
         print_text(says)
     now = parsedate_to_datetime(response.headers["Date"]).timestamp()
     downtimes = {name: now - since for name, since in down_since(problems).items()}

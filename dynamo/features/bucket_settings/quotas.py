@@ -74,3 +74,16 @@ class QuotaChecker:
             if measured_bytes is not None:
                 return max(measured_bytes, 0 if is_small else size.lower) - allowed_bytes
         return size.lower - allowed_bytes
+
+    async def measure_usage(self, bucket: Bucket, threshold_bytes: int) -> tuple[int, bool]:
+        """Return the bytes that count toward a bucket's quota, and whether that figure is exact.
+
+        Unlike a refusal, this never scans a large bucket. That would burden a degraded cluster
+        whenever somebody looks at its status.
+        """
+        files, size = await self._totals.bound_usage(bucket)
+        if files.estimate <= SMALL_BUCKET_FILES and size.upper >= threshold_bytes:
+            measured_bytes = await self._meter.measure(bucket, size.replicated)
+            if measured_bytes is not None:
+                return measured_bytes, True
+        return size.estimate, size.lower == size.upper

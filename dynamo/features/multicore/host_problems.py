@@ -90,8 +90,10 @@ class HostProblemCollector:
         self.processes.topics["problems"] = self._encode_local_problems
 
     async def refresh(self, *, is_local: bool = False) -> None:
-        """Fetch the other processes' problems and, unless `is_local`, survey cluster redundancy."""
-        surveys = [] if is_local else [self.check.redundancy.try_refresh()]
+        """Fetch the other processes' problems and, unless `is_local`, survey the cluster."""
+        surveys = (
+            [] if is_local else [self.check.redundancy.try_refresh(), self.check.quotas.refresh()]
+        )
         await gather_results([self._try_fetching_peer_problems(), *surveys])
 
     async def _try_fetching_peer_problems(self) -> None:
@@ -107,6 +109,9 @@ class HostProblemCollector:
 
     def latest(self) -> list[TimedProblem]:
         """Return the cached problems, and refresh them in the background if they are stale."""
+        return [*self._merge_processes(), *self.check.quotas.latest()]
+
+    def _merge_processes(self) -> list[TimedProblem]:
         age = self.processes.clock.seconds() - self._fetched_at
         if age >= STALE_S:
             self._peer_problems = {}

@@ -106,6 +106,12 @@ class QuotaCheck(Protocol):
     async def bytes_over_quota(self, bucket: Bucket, added_bytes: int) -> int:
         """Return how far `added_bytes` would put a bucket over its quota: 0 or less if they fit."""
 
+    async def measure_usage(self, bucket: Bucket, threshold_bytes: int) -> tuple[int, bool]:
+        """Return the bytes that count toward a bucket's quota, and whether that figure is exact.
+
+        Only a figure that may reach `threshold_bytes` is verified.
+        """
+
 
 class ObjectLockGuard(Protocol):
     """Protects buckets with object lock. Implemented by `dynamo.features.object_lock`."""

@@ -12,6 +12,7 @@ from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.log import make_logger
+from dynamo.ops.capacity.quotas import rank_by_quota
 from dynamo.ops.capacity.rules import DAY_S, MemberDiskUsage, combine_capacity
 from dynamo.ops.capacity.store import UsageHistoryStore, usable_bytes
 from dynamo.ops.cluster.operator_json import (
@@ -29,7 +30,7 @@ LISTED_BUCKETS_MAX = 100
 """The maximum number of buckets in `GET /v1/room`, largest first."""
 
 METERED_BUCKETS_MAX = 1000
-"""The maximum number of buckets with per-bucket metrics, largest first."""
+"""This many of the largest buckets have metrics, and as many of those nearest to their quota."""
 
 log = make_logger()
 
@@ -207,14 +208,15 @@ class CapacityMonitor:
                 yield Gauge("disk_free_inodes", {(): space.inodes_free})
             if space.bytes_per_day is not None:
                 yield Gauge("disk_growth_bytes_per_day", {(): space.bytes_per_day})
-        largest_buckets = self._largest_buckets[:METERED_BUCKETS_MAX]
-        yield Gauge(
-            "bucket_bytes", {(name,): total.bytes for name, total in largest_buckets}, ("bucket",)
-        )
-        estimated_count = sum(not total.exact for _, total in self._largest_buckets)
-        yield Gauge("buckets_estimated", {(): estimated_count})
-        yield Gauge(
-            "bucket_objects",
-            {(name,): total.objects for name, total in largest_buckets},
-            ("bucket",),
-        )
+        yield from self._bucket_gauges()
+
+    def _bucket_gauges(self) -> Iterator[Gauge]:
+        totals = dict(self._largest_buckets)
+        ranking = rank_by_quota(self.buckets.live.values(), totals)
+        metered = dict(self._largest_buckets[:METERED_BUCKETS_MAX])
+        metered |= {u.bucket.name: totals[u.bucket.name] for u in ranking[:METERED_BUCKETS_MAX]}
+        quotas = {(u.bucket.name,): u.max_bytes for u in ranking if u.bucket.name in metered}
+        yield Gauge("bucket_bytes", {(n,): t.bytes for n, t in metered.items()}, ("bucket",))
+        yield Gauge("bucket_objects", {(n,): t.objects for n, t in metered.items()}, ("bucket",))
+        yield Gauge("bucket_quota_bytes", quotas, ("bucket",))
+        yield Gauge("buckets_estimated", {(): sum(not total.exact for total in totals.values())})

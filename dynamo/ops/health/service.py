@@ -55,8 +55,9 @@ class HealthCollector:
         return self._select_running(reports)
 
     def poll(self) -> Reports:
-        """Return the last reports without waiting, and renew them and the redundancy survey."""
+        """Return the last reports without waiting, and renew them and the surveys."""
         self._check.redundancy.refresh_soon()
+        self._check.quotas.refresh_soon()
         interval_s = max(INTERVAL_S, INTERVAL_PER_MEMBER_S * len(self.view.ring.members))
         Deferred.fromCoroutine(
             self._check.checks.run_async("other nodes", lambda: self._reports.get(interval_s))

@@ -22,7 +22,7 @@ from dynamo.rest.parameters import Timestamp
 from dynamo.text.timestamps import timestamp
 
 PARAMETERS: ParameterTypes = {
-    "scope": documented(str, "`node` skips the cluster-wide redundancy check.")
+    "scope": documented(str, "`node` skips the cluster-wide checks of redundancy and quotas.")
 }
 
 
@@ -60,7 +60,7 @@ class HostProblemProvider(Protocol):
     """This host's problems. `dynamo.features.multicore.host_problems` implements it."""
 
     async def refresh(self, *, is_local: bool = False) -> None:
-        """Collect the other processes' problems and, unless `is_local`, survey redundancy."""
+        """Collect the other processes' problems and, unless `is_local`, survey the cluster."""
 
     def latest(self) -> list[TimedProblem]:
         """Return the problems without waiting, the worst first."""

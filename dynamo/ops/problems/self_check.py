@@ -27,6 +27,7 @@ from dynamo.ops.background_api import inherit_paused_tasks
 from dynamo.ops.capacity.watch import CapacityMonitor
 from dynamo.ops.problems.examiner import CHECK_INTERVAL_S, HealthSnapshotter, membership_snapshot
 from dynamo.ops.problems.notices import problem_ended, problem_started_notice
+from dynamo.ops.problems.quota_watch import QuotaMonitor
 from dynamo.ops.problems.rules.cluster_rules import find_problems, serving_problems, urgency_key
 from dynamo.ops.problems.rules.disk_rules import disk_problems
 from dynamo.ops.problems.rules.restart_advice import remove_restart_advice
@@ -98,6 +99,7 @@ class SelfCheck(MemberHealthProvider):
     _may_miss_problems: bool = False
     """True if a failed check may have hidden problems from the last call of `problems`."""
 
+    quotas: QuotaMonitor = attrs.field(init=False)
     checks: CheckRunner = attrs.field(init=False)
     view: Membership = attrs.field(init=False)
     clock: IReactorTime = attrs.field(init=False)
@@ -106,6 +108,7 @@ class SelfCheck(MemberHealthProvider):
         self.view = self.kernel.cluster.view
         self.clock = self.kernel.env.reactor
         self.checks = self.kernel.env.metrics.checks
+        self.quotas = QuotaMonitor(self.kernel)
         self._timer = Repeater(self.clock, self._check_periodically)
         self._stall_watch = TaskStallDetector(self.kernel.background.runner)
         self.kernel.redundancy.health = self

@@ -7,6 +7,7 @@ import {showPermissions} from "./bucket_permissions.js";
 import {loadDeletedBuckets} from "./deleted_buckets.js";
 import {linkTo, readable} from "./file_names.js";
 import {count, day, files, size} from "./format.js";
+import {hasQuota, isNearQuota, quotaShare, quotaUse} from "./quotas.js";
 import {foldersIn, mayMakeBuckets, owns, readPermissions, session} from "./session.js";
 
 /** The maximum number of buckets shown. Above `MANY`, a search field appears. */
@@ -65,7 +66,8 @@ export function bucketList(open) {
     ${field}
     <ul>${found.map(bucket => html`<li>
       <a href=${entranceOf(bucket.name)} aria-current=${bucket.name === open ? "true" : "false"}>
-        <bdi class="cut">${readable(bucket.name)}</bdi><span class="dim">${bucket.bytes == null ? "" : size(bucket.bytes)}</span></a></li>`)}
+        <bdi class="cut">${readable(bucket.name)}</bdi>${isNearQuota(bucket) ? html`<span class="warn">${quotaShare(bucket)} full</span>`
+          : html`<span class="dim">${bucket.bytes == null ? "" : size(bucket.bytes)}</span>`}</a></li>`)}
     </ul>${rest}
   </nav>`;
 }
@@ -76,13 +78,15 @@ export function bucketTable() {
   const isShared = found.some(bucket => bucket.anonymous_access?.summary);
   const hasFileAcls = isShared && found.some(bucket => bucket.anonymous_access?.file_acls);
   const openTo = ({anonymous_access: access}) => (access?.summary ? html`<td class="open-to">everybody: ${access.summary}</td>` : html`<td data-label="Open to" class="open-to dim">${access ? "keys" : "not shown"}</td>`);
+  const hasQuotas = found.some(hasQuota);
+  const quota = bucket => html`<td class="number ${isNearQuota(bucket) ? "warn" : "dim"}" data-label="Quota">${hasQuota(bucket) ? quotaUse(bucket) : "–"}</td>`;
   return html`<div class="tools">${field}</div><table class="bucket-table stacked">
     <thead><tr><th>Name</th><th class="number count">Files</th><th class="number">Size</th>
-      ${isShared ? html`<th class="open-to">Open to</th>` : nothing}<th class="number wide">Created</th></tr></thead>
+      ${hasQuotas ? html`<th class="number quota">Quota</th>` : nothing}${isShared ? html`<th class="open-to">Open to</th>` : nothing}<th class="number wide">Created</th></tr></thead>
     <tbody>${found.map(bucket => html`<tr>
       <th scope="row"><a href=${entranceOf(bucket.name)}><bdi>${readable(bucket.name)}</bdi></a></th>
       <td class="number" data-label="Files">${bucket.exact || !bucket.objects ? "" : "about "}${count(bucket.objects)}</td><td class="number" data-label="Size">${bucket.exact || !bucket.bytes ? "" : "about "}${size(bucket.bytes)}</td>
-      ${isShared ? openTo(bucket) : nothing}
+      ${hasQuotas ? quota(bucket) : nothing}${isShared ? openTo(bucket) : nothing}
       <td class="number wide dim">${day(bucket.created)}</td></tr>`)}</tbody>
   </table>${rest}${hasFileAcls ? html`<p class="dim table-note">A single file may also be public through its own S3 ACL.</p>` : nothing}`;
 }
@@ -105,6 +109,7 @@ export function bucketCard(name) {
   return html`<section class="card bucket" aria-labelledby="bucket">
     <h2 id="bucket"><bdi>${readable(name)}</bdi></h2>
     ${objects == null ? nothing : html`<p>${exact || !objects ? "" : "about "}${files(objects)}, ${size(bytes)}${versions > objects ? " with old versions" : ""}</p>`}
+    ${hasQuota(bucket) ? html`<p class=${isNearQuota(bucket) ? "warn" : "dim"}>Quota: ${quotaUse(bucket)}.${isNearQuota(bucket) ? " Uploads beyond it are refused." : ""}</p>` : nothing}
     <p class="dim">${n ? `${n === 1 ? "One replica" : `${n} replicas`} of each file. ` : ""}
       ${conflicts === "latest" ? "Concurrent writes: the last write wins."
         : "Concurrent writes are kept as siblings."}</p>

@@ -13,15 +13,17 @@ const MARKS = {well: "M5 10.5l3.5 3.5L15 7", note: "M4.5 10h11M11 5.5l4.5 4.5L11
 const OUTAGES = new Set(["node_away", "nodes_away", "disk_away", "process_away"]);
 const FAILURES = new Set(["quorum_lost", "partitions_unreadable", "buckets_unavailable"]);
 const EFFECTS = new Set(["copies_missing"]);
+const isQuota = found => found.code === "bucket_near_quota";
 
 /** Return the headline, and below it all other problems. */
 export function headline() {
   if (cluster.lost) return nothing; // The state is unknown; `lostNode` shows the error.
   const found = problems();
   const moving = change();
-  // A notice must not hide the progress of a ring change.
-  const worst = moving && found[0]?.severity === "note" ? null : found[0];
-  const others = worst ? found.slice(1) : found;
+  // A quota is no state of the cluster, and a notice must not hide the progress of a ring change.
+  const first = found.find(each => !isQuota(each));
+  const worst = moving && first?.severity === "note" ? null : first;
+  const others = found.filter(each => each !== worst);
   const shown = worst ?? moving ?? well();
   return html`<section class=${`headline is-${shown.severity}`} aria-label="State of the cluster" aria-live=${shown.quiet ? "off" : "polite"}>
     ${shown.severity in MARKS ? html`<svg class="state-mark" viewBox="0 0 20 20" aria-hidden="true"><path d=${MARKS[shown.severity]}></path></svg>` : nothing}
@@ -29,6 +31,7 @@ export function headline() {
       <h1>${withSigns(shown.says)}</h1>
       <p>${withSigns(shown.means)} ${shown.do?.[0]?.text}</p>
       ${tolerance()}
+      ${found.filter(isQuota).map(each => html`<p><b class="warn">${withSigns(each.says)}</b></p>`)}
       ${more(worst, others)}
     </div>
     ${shown.action ?? nothing}
