@@ -201,7 +201,9 @@ class OperatorApi:
         if (backup := read_last_backup(self.kernel.storage.buckets.get(LAST_BACKUP))) is None:
             return None
         age_s = backup.age_s(self.kernel.coordinator.wall_ms())
-        return BackupAgeJson(timestamp(backup.time_ms), age_s, backup.pruning_blocked)
+        return BackupAgeJson(
+            timestamp(backup.time_ms), age_s, backup.pruning_blocked, backup.excluded
+        )
 
     def _gossip_json(self) -> GossipJson:
         view = self.view
