@@ -14,7 +14,7 @@ from dynamo.client.failure import Failure
 SECTIONS = {
     "Getting started": ("demo", "init", "login", "bucket", "connect"),
     "Files": ("ls", "cat", "cp", "mv", "rm", "du", "versions", "restore", "link", "uploads"),
-    "Monitoring": ("status", "doctor", "watch", "trace", "audit", "where"),
+    "Monitoring": ("status", "doctor", "watch", "top", "trace", "audit", "where"),
     "Object lock": ("retention", "legal-hold"),
     "Configuration": ("apply",),
     "Backup and replication": ("backup", "snapshot", "mirror", "remote", "aside", "migrate"),
@@ -51,6 +51,7 @@ MODULES = {
     "secret": "dynamo.features.secret_rotation.command",
     "snapshot": "dynamo.features.snapshots.command",
     "token": "dynamo.features.access.commands.token",
+    "top": "dynamo.features.usage.command",
     "trace": "dynamo.features.trace.command",
     "versions": "dynamo.features.versioning.command",
     "webhook": "dynamo.features.webhooks.command",

@@ -7,6 +7,7 @@ SUMMARIES = {
     "status": "Show cluster health, members and capacity.",
     "doctor": "Diagnose problems, explain their impact and suggest fixes.",
     "watch": "Print cluster events until you press Ctrl-C.",
+    "top": "Show which access keys and buckets cause the load.",
     "trace": "Show live requests on all nodes, with a latency breakdown.",
     "audit": "Show who deleted or changed what, and when.",
     "where": "Show which nodes hold the replicas or fragments of a file.",

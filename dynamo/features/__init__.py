@@ -64,6 +64,7 @@ Setup, diagnosis and upgrades:
     apply               buckets and access keys from a YAML file
     shared_settings     checks that the members agree on their shared settings
     trace               live request tracing
+    usage               requests, errors and bytes by access key and by bucket
     rollback            whether the cluster can return to the previous release
     old_formats         reads values in formats that are no longer written
 """

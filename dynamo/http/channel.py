@@ -32,6 +32,7 @@ from dynamo.http.request import Request
 from dynamo.http.request_body import UNREAD_MAX, BufferedBody, StreamingBody, incomplete_body_error
 from dynamo.http.request_head import RequestHead
 from dynamo.http.response_channel import FRESH_S, READ_BYTES, ResponseChannel, close_now
+from dynamo.http.usage_counter import PROGRESS_BYTES
 from dynamo.runtime import stalls
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -66,6 +67,7 @@ def report_request(request: Request, audit: Audit | None) -> None:
         method = request.method.decode()
         duration_s = site.reactor.seconds() - request.started
         site.observe(request.route or "none", method, request.code, duration_s, request.operation)
+    request.count_end(request.code >= 400)
     if audit is not None:
         audit(request)
 
@@ -443,6 +445,8 @@ class Channel(ResponseChannel):
             self._fail_body(error)
             return
         request.received_bytes += len(piece)
+        if request.received_bytes > PROGRESS_BYTES:
+            request.count_progress()
         self._progress.record_received(len(piece), self.site.reactor.seconds())
         if excess is not None:
             if self._body_pieces is not None:

@@ -39,10 +39,13 @@ class ChunkedResponse:
     async def _send_chunk(self) -> None:
         request = self.request
         is_framed = not self.request.head.http10
-        if not request.startedWriting:
+        is_first = not request.startedWriting
+        if is_first:
             request.channel.persistent &= is_framed
             request.begin(200, self.headers + [(b"Transfer-Encoding", b"chunked")] * is_framed)
         data = bytes(self._unsent)
         self._unsent = bytearray()
+        # The line break that ends a chunk goes out with the next one, so that only data is counted.
+        framing = b"\r\n" * (not is_first) + b"%x\r\n" % len(data) + b"\r\n" * (not data)
         if request.method != b"HEAD":
-            await request.send(b"%x\r\n%b\r\n" % (len(data), data) if is_framed else data)
+            await request.send(data, framing if is_framed else b"")

@@ -15,6 +15,7 @@ from dynamo.http.fair_queue import FairQueue
 from dynamo.http.forwarded import TrustedProxies
 from dynamo.http.send_turns import SendTurns
 from dynamo.http.spool import Spool
+from dynamo.http.usage_counter import UsageCounter
 from dynamo.runtime.memory_budget import MemoryBudget
 from dynamo.runtime.pause_detector import PauseDetector
 from dynamo.timeouts import IDLE_S, SILENCE_S
@@ -81,6 +82,7 @@ class Port:
 
     observe: Observer | None = None
     foreground: LatencyObserver | None = None
+    usage: UsageCounter | None = None
 
     running: set[Any] = attrs.field(factory=set)
     """In-flight requests. Several ports may share the set."""

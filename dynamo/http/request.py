@@ -11,8 +11,9 @@ Exceptions go to `dynamo.http.error_handlers`. If the response has already begun
 aborted so that the client detects truncation. A client disconnect cancels the handler.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
+from types import MappingProxyType
 from typing import Any, Literal
 
 import msgspec
@@ -32,6 +33,7 @@ from dynamo.http.response_channel import FRESH_S, ResponseChannel
 from dynamo.http.route_description import UNDESCRIBED, RouteDescription
 from dynamo.http.send_turns import TURN_BYTES
 from dynamo.http.shared_caches import add_private_headers
+from dynamo.http.usage_counter import PROGRESS_BYTES
 from dynamo.runtime.timeline import CLIENT, RequestTimeline, begin_transfer, track_wait
 from dynamo.text.setting_changes import ChangeWarning, SettingChange
 
@@ -155,8 +157,20 @@ class Request(WebRequest):
     sent_bytes = 0
     """The body bytes that have been passed to the connection so far."""
 
+    counted_bytes: tuple[int, int] | None = None
+    """The received and sent bytes that `Port.usage` has counted before the request's end."""
+
+    is_counted = False
+    """True if `Port.usage` has counted the request's end, or if another process will."""
+
+    charged_key = ""
+    """The key in whose turn the request has waited, before its authentication."""
+
     route: str = ""
     """The rule that matched the path, such as `/v1/buckets/<bucket>`, for metrics."""
+
+    path_variables: Mapping[str, str] = MappingProxyType({})
+    """The route's variables, still percent-encoded."""
 
     description: RouteDescription = UNDESCRIBED
 
@@ -238,6 +252,10 @@ class Request(WebRequest):
         return None if value is None else value.decode("latin-1")
 
     @property
+    def user_agent(self) -> str:
+        return self._received_fields.get(b"user-agent", b"").decode(errors="replace")
+
+    @property
     def is_signed_for_s3(self) -> bool:
         """True if the Authorization header holds an AWS signature."""
         return self.head.fields.get(b"authorization", b"").startswith(b"AWS")
@@ -292,6 +310,17 @@ class Request(WebRequest):
             other_changes = [other for other in self.changes if other.setting != change.setting]
             self.changes = [*other_changes, change]
 
+    def count_progress(self) -> None:
+        """Count the bytes of a long transfer so far."""
+        if self.site.usage is not None and not self.is_counted:
+            self.site.usage.count_progress(self)
+
+    def count_end(self, is_error: bool) -> None:
+        """Count the request, unless that has been done."""
+        if self.site.usage is not None and not self.is_counted:
+            self.is_counted = True
+            self.site.usage.count_end(self, is_error)
+
     # Responding.
 
     def response(self, response: HttpResponse) -> None:
@@ -331,11 +360,13 @@ class Request(WebRequest):
         if self.is_disconnected or self.channel.blocked:
             return False
         self.sent_bytes += len(piece)
+        if self.sent_bytes > PROGRESS_BYTES:
+            self.count_progress()
         self.channel.send(piece)
         return True
 
     async def send(self, piece: bytes, head: bytes = b"") -> None:
-        """Send body data with backpressure. `head` holds response headers to send first."""
+        """Send body data with backpressure. `head` holds headers or framing to send first."""
         begin_transfer()
         for offset in range(0, len(piece) or bool(head), SEND_BYTES):
             if self._turn_bytes >= TURN_BYTES and not self.is_disconnected:
@@ -347,6 +378,8 @@ class Request(WebRequest):
             data = head + piece[offset : offset + SEND_BYTES]  # No copy for a whole piece.
             self._turn_bytes += len(data)
             self.sent_bytes += len(data) - len(head)
+            if self.sent_bytes > PROGRESS_BYTES:
+                self.count_progress()
             channel.send(data)
             head = b""
             if channel.blocked:
@@ -389,6 +422,7 @@ class Request(WebRequest):
     def abort(self) -> None:
         """Reset the connection when a started response cannot be completed."""
         if not (self.finished or self.is_disconnected):
+            self.count_end(is_error=True)
             self.channel.abort()
 
     def finish(self) -> None:
@@ -428,6 +462,8 @@ class Request(WebRequest):
         """Cancel the handler, because the client has disconnected."""
         self.is_disconnected = True
         is_unfinished = self.running is not None
+        # A client may stop reading a download or a stream, and may give up a long poll.
+        self.count_end(self.code >= 400 or not (self.startedWriting or self.is_long_poll))
         super().connectionLost(reason)
         if isinstance(self.body, StreamingBody):
             self.body.fail(incomplete_body_error())

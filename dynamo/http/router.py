@@ -97,7 +97,7 @@ class Router:
             self._dispatch(request)
         else:
             try:
-                request.site.charge_to_key(request)
+                _charge_to_key(request)
             except Overloaded as error:
                 reject_overloaded(request, error.queue)
             else:
@@ -112,7 +112,7 @@ class Router:
         if not (is_guest or request.body.is_arriving) and self._is_urgent(request):
             return True
         try:
-            site.charge_to_key(request)
+            _charge_to_key(request)
         except Overloaded:
             return False
         key = request.channel.key_id
@@ -176,6 +176,7 @@ class Router:
     def _run_route(self, request: Request, route_match: RouteMatch) -> Any:
         """Authorize a request, and return its handler's result, which may be a Deferred."""
         app, endpoint, arguments, request.route, request.description = route_match
+        request.path_variables = arguments
         request.is_upload = request.description.balancing == "stream"
         if request.site.cors is not None:
             request.site.cors.add_vary_header(request, arguments)
@@ -284,6 +285,11 @@ def _respond(result: Any, request: Request, handlers: ErrorHandlers) -> None:
     except Exception:
         result = Failure()
     _respond(result, request, handlers)
+
+
+def _charge_to_key(request: Request) -> None:
+    request.site.charge_to_key(request)
+    request.charged_key = request.channel.key_id
 
 
 def _is_over_limit(request: Request) -> bool:

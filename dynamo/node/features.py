@@ -89,6 +89,9 @@ from dynamo.features.snapshots.service import SnapshotHoldService
 from dynamo.features.tags.api import FileTagsApi
 from dynamo.features.trace.api import TraceApi
 from dynamo.features.trace.messages import TraceRead
+from dynamo.features.usage.api import UsageApi
+from dynamo.features.usage.messages import UsageHistoryRead, UsageRead
+from dynamo.features.usage.meter import UsageMeter
 from dynamo.features.versioning.api import VersionsApi
 from dynamo.features.versioning.counter import VersionCounter
 from dynamo.features.versioning.service import VersionedFiles
@@ -176,6 +179,8 @@ class FeatureServices:
         self.disks = DiskService(kernel, preparation.host_directory, self.erasure_coding.forecasts)
         self.access = AccessControl(kernel, preparation, sealing_keys)
         self.identity = IdentityService(self.access, http_clients)
+        self.usage = UsageMeter(kernel.env, kernel.storage.buckets, self.access)
+        kernel.env.metrics.add_gauges(self.usage.readings)
         self.salvage = DiskSalvager(kernel, self.erasure_coding.rebalance)
         self.bootstrap = Bootstrapper(
             config.bootstrap, self.access.keys, coordinator, kernel.env.reactor
@@ -202,6 +207,8 @@ class FeatureServices:
             ObstaclesRead: list_obstacles,
             ScrubSlice: ScrubSliceHandler(kernel, self.erasure_coding).handle,
             TraceRead: partial(self._tracer.read, kernel.limits.running),
+            UsageHistoryRead: self.usage.read_history,
+            UsageRead: self.usage.read,
             **self.acceptor.handlers(),
             **self.access.setup.handlers(),
             **self.aside.handlers(),
@@ -292,6 +299,7 @@ class FeatureServices:
         yield ZipsApi(coordinator).app
         yield AuditApi(coordinator, self.identity.web_identity.registry.find_url).app
         yield TraceApi(coordinator).app
+        yield UsageApi(coordinator, self.usage).app
         yield ScrubApi(self._kernel).app
         yield AsideApi(self._kernel).app
         yield RebuildApi(coordinator).app

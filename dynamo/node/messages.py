@@ -16,6 +16,7 @@ from dynamo.features.scrub import messages as scrub
 from dynamo.features.secret_rotation import messages as secret_rotation
 from dynamo.features.shared_settings import messages as shared_settings
 from dynamo.features.trace import messages as trace
+from dynamo.features.usage import messages as usage
 from dynamo.kernel.peers.message_table import MessageDecoderTable
 from dynamo.ops.health import messages as health
 
@@ -37,4 +38,5 @@ PEER_MESSAGES = MessageDecoderTable(
     secret_rotation.MESSAGES,
     shared_settings.MESSAGES,
     trace.MESSAGES,
+    usage.MESSAGES,
 )

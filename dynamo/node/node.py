@@ -110,6 +110,8 @@ class Node(Service):
             self.config.http.trusted_proxies,
             features.settings.inherited_access,
         )
+        for _, site in self.client_ports.sites:
+            site.usage = features.usage
         self._ops.readiness.client_ports = self.client_ports
 
     def stopService(self) -> Deferred[None]:

@@ -22,7 +22,7 @@ from dynamo.kernel.wire.message import AnyRequest, PeerReply
 from dynamo.ops.processes import HostProcesses
 
 CLUSTER_METRIC_PREFIXES = (b"dynamo_bucket_", b"dynamo_redundancy_")
-"""Prefixes of cluster-wide metrics, which only one process reports."""
+"""Prefixes of cluster-wide gauges, which only one process reports. Counters are per process."""
 
 TIMEOUT_S = 1.5
 """Timeout for requests to the other processes of this host."""
@@ -139,7 +139,7 @@ def merge_metrics_pages(pages: Mapping[str, bytes], local_name: str) -> bytes:
             lines = families.setdefault(
                 help_line.partition(b" ")[0], [b"# HELP " + help_line, type_line]
             )
-            if not help_line.startswith(CLUSTER_METRIC_PREFIXES):
+            if type_line.endswith(b" counter") or not help_line.startswith(CLUSTER_METRIC_PREFIXES):
                 lines += (_add_label(sample, label) for sample in samples)
             elif member == local_name:
                 lines += samples

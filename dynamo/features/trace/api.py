@@ -49,7 +49,9 @@ class TraceApi:
     app = ApiRoutes()
 
     @app.route("/v1/trace", methods=["GET"])
-    @describe("Cluster", balancing="slow", query=_PARAMETERS, responses={200: _TraceJson})
+    @describe(
+        "Cluster", needs="observe", balancing="slow", query=_PARAMETERS, responses={200: _TraceJson}
+    )
     async def trace_requests(self, request: Request) -> HttpResponse:
         """List the running and recent slow requests of all nodes, with a latency breakdown.
 

@@ -108,6 +108,15 @@ class _TracePrinter:
             breakdown += f"; waits for {request['waits_for']}"
         return escape_control_chars(
             f"{started_at.removeprefix('today ')}  {request['node']}  {status:>4}  "
-            f"{render_latency(request['seconds']):>7}  {request['name'] or request['key']}  "
+            f"{render_latency(request['seconds']):>7}  {_describe_client(request)}  "
             f"{request['operation']} {request['file']}  ({breakdown})"
         )
+
+
+def _describe_client(request: Json) -> str:
+    """Return the name of the access key, or the address and the user agent without one."""
+    if request["name"] or request["key"] not in ("nobody", "everybody"):
+        return str(request["name"] or request["key"])
+    user_agent = request.get("user_agent")
+    quoted_agent = f" {json.dumps(user_agent, ensure_ascii=False)}" if user_agent else ""
+    return f"anonymous {request['address']}{quoted_agent}"

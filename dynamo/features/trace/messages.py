@@ -36,6 +36,9 @@ class TracedRequest(msgspec.Struct, frozen=True):
     waits_for: str | None
     """What the request is waiting for, as a key of `spent`. None if it has completed."""
 
+    user_agent: str = ""
+    """The start of the User-Agent header, for clients without a key."""
+
 
 class TraceFilter(msgspec.Struct, frozen=True):
     """Selects the requests to trace. `file` and `key` work as in `AuditQuery`."""

@@ -25,6 +25,7 @@ WATCH_S = 10.0
 """How long a trace filter stays active after a poll."""
 
 FILTERS_MAX = 8
+USER_AGENT_CHARS_MAX = 200
 
 _CompletedTrace = tuple[float, TracedRequest]
 """(completion time on the reactor's clock, request)."""
@@ -89,6 +90,7 @@ class Tracer:
         spent = timeline.spent()
         spent[CLIENT] = spent.get(CLIENT, 0.0) + request.queued_at - request.started
         timings = sorted(spent.items(), key=lambda timing: -timing[1])
+        is_anonymous = request.access.kind in ("nobody", "everybody")
         return TracedRequest(
             node=self.name,
             began=timestamp(int((self.env.wall_clock() - duration_s) * 1000)),
@@ -106,6 +108,7 @@ class Tracer:
                 if seconds > 0
             },
             waits_for=None if has_ended else self._label_to_timing_key(timeline.category),
+            user_agent=request.user_agent[:USER_AGENT_CHARS_MAX] if is_anonymous else "",
         )
 
     def _label_to_timing_key(self, label: str) -> str:

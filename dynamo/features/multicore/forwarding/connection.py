@@ -79,6 +79,9 @@ class Withdraw(LinkMessage):
     """Cancels a request. The receiver acknowledges with `BreakOff`, which shows that it is
     alive."""
 
+    is_taken_back: bool = False
+    """True if the sender answers and counts the request. False if the client has left."""
+
 
 class SendMore(LinkMessage):
     """Signals that the client is ready for more response data."""

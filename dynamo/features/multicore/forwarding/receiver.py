@@ -182,6 +182,8 @@ class ForwarderConnection:
             else:
                 self.link.send(links.BreakOff(message.number))
                 if (request := self.requests.get(message.number)) is not None:
+                    if type(message) is links.Withdraw and message.is_taken_back:
+                        request.is_counted = True
                     _cancel_request(request)
 
     def _close_tickets(self) -> None:

@@ -56,6 +56,12 @@ class ForwardedRequest:
     ticket: int = attrs.field(default=0, kw_only=True)
     """Sequence number of a forwarded write, or 0 if the request can safely be retried elsewhere."""
 
+    def take_back(self) -> Request:
+        """Make this process responsible for the request again, and return it."""
+        self.request.running = None
+        self.request.is_counted = False
+        return self.request
+
 
 @attrs.define(eq=False, repr=False)
 class ForwardingClient:
@@ -142,6 +148,7 @@ class ForwardingClient:
             self._last_ticket += 1
             forwarded.ticket = self._last_ticket
             forwarded.has_sent_socket = True
+        request.is_counted = True
         request.running = Deferred(partial(self._withdraw, number))
         if not self._has_overdue_timer:
             self._has_overdue_timer = True
@@ -176,7 +183,7 @@ class ForwardingClient:
         if running is not None:
             running.callback(None)  # Avoids an unhandled CancelledError in the log.
         if self._forwarded.pop(number, None) is not None and self._link is not None:
-            self._link.send(links.Withdraw(number))
+            self._link.send(links.Withdraw(number, is_taken_back=running is None))
 
     def _receive(self, messages: list[links.LinkMessage]) -> None:
         self._is_overdue = False
@@ -191,7 +198,7 @@ class ForwardingClient:
             forwarded.request.running = None
             if isinstance(message, links.PassBack):
                 self._mark_down()
-                forwarded.reroute(forwarded.request)
+                forwarded.reroute(forwarded.take_back())
             else:
                 forwarded.request.abort()
 
@@ -254,14 +261,13 @@ class ForwardingClient:
         for forwarded in overdue_requests:
             if not forwarded.ticket:
                 self._withdraw(forwarded.number)
-                forwarded.request.running = None
-                forwarded.serve_locally(forwarded.request)
+                forwarded.serve_locally(forwarded.take_back())
             elif not self._may_be_up():
                 self._withdraw(forwarded.number)
                 # If the receiver resumes, it sees the closed connection and drops the write.
-                forwarded.request.running = None
-                forwarded.request.channel.persistent = False
-                forwarded.request.respond_with_error(NotReady(UNRESPONSIVE))
+                request = forwarded.take_back()
+                request.channel.persistent = False
+                request.respond_with_error(NotReady(UNRESPONSIVE))
 
     def _connection_lost(self) -> None:
         """Retry requests after a disconnect, but abort writes that may have been applied."""
@@ -272,8 +278,7 @@ class ForwardingClient:
         self._mark_down()
         lost_requests, self._forwarded = self._forwarded, {}
         for forwarded in lost_requests.values():
-            request = forwarded.request
-            request.running = None
+            request = forwarded.take_back()
             if not (forwarded.ticket or request.startedWriting):
                 forwarded.reroute(request)
             else:
