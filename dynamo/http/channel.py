@@ -67,7 +67,8 @@ def report_request(request: Request, audit: Audit | None) -> None:
         method = request.method.decode()
         duration_s = site.reactor.seconds() - request.started
         site.observe(request.route or "none", method, request.code, duration_s, request.operation)
-    request.count_end(request.code >= 400)
+    if site.usage is not None:
+        request.count_end(request.code >= 400)
     if audit is not None:
         audit(request)
 

@@ -179,8 +179,7 @@ class FeatureServices:
         self.disks = DiskService(kernel, preparation.host_directory, self.erasure_coding.forecasts)
         self.access = AccessControl(kernel, preparation, sealing_keys)
         self.identity = IdentityService(self.access, http_clients)
-        self.usage = UsageMeter(kernel.env, kernel.storage.buckets, self.access)
-        kernel.env.metrics.add_gauges(self.usage.readings)
+        self.usage = _add_usage_meter(kernel, self.access)
         self.salvage = DiskSalvager(kernel, self.erasure_coding.rebalance)
         self.bootstrap = Bootstrapper(
             config.bootstrap, self.access.keys, coordinator, kernel.env.reactor
@@ -192,8 +191,7 @@ class FeatureServices:
         )
         self.settings = SettingsDriftChecker(kernel, preparation, self.access)
         self.aside = AsideService(kernel, self.erasure_coding.freeing.set_aside)
-        kernel.cluster.view.meetings.secrets = BootstrapSecrets(self.access.keys.sealing)
-        kernel.cluster.view.meetings.access = describe_access(config, self.access)
+        _add_access_to_meetings(kernel, config, self.access)
         self.merge_conflicts = MergeConflictService(coordinator, self.access.keys)
         self.rebuild = AutomaticRebuild(kernel, self.erasure_coding.forecasts, self.audit)
         self.compaction = _add_compaction(kernel, config)
@@ -336,6 +334,18 @@ class FeatureServices:
         yield self.uploads.app
         yield CopiesApi(coordinator, self.encryption).app
         yield FileLocksApi(coordinator).app
+
+
+def _add_usage_meter(kernel: Kernel, access: AccessControl) -> UsageMeter:
+    meter = UsageMeter(kernel.env, kernel.storage.buckets, access)
+    kernel.env.metrics.add_gauges(meter.readings)
+    return meter
+
+
+def _add_access_to_meetings(kernel: Kernel, config: Config, access: AccessControl) -> None:
+    meetings = kernel.cluster.view.meetings
+    meetings.secrets = BootstrapSecrets(access.keys.sealing)
+    meetings.access = describe_access(config, access)
 
 
 def _add_space_planner(kernel: Kernel, coding: ErasureCodingService) -> SpacePlanner:

@@ -30,9 +30,9 @@ from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.storage.bucket_table import BucketTable
 
 _UNCOUNTED_ROUTES = frozenset(
-    ("/healthz", "/readyz", "/metrics", "/console", "/console/<rest:file>")
+    ("/", "/v1", "/healthz", "/readyz", "/metrics", "/console", "/console/<rest:file>")
 )
-"""Health checks, scrapes and the console's own files, which would look like a busy client."""
+"""Probes, scrapes and the console's own files, which would look like a busy client."""
 
 _TOO_EARLY = 425
 """The status with which a request goes back to the load balancer, which sends it again."""

@@ -30,7 +30,7 @@ class Download:
         self.got, self.relayed = b"", 0
         self._has_given = False
         passed: Any = SimpleNamespace(number=1, is_secure=is_secure)
-        site: Any = SimpleNamespace(reactor=self.reactor, observe=None, audit=None)
+        site: Any = SimpleNamespace(reactor=self.reactor, observe=None, audit=None, usage=None)
         origin: Any = SimpleNamespace(link=SimpleNamespace(send=self.messages.append), requests={})
         self.channel = ForwardedChannel(passed, site, origin, None)
         self.handler = Deferred.fromCoroutine(self._answer(SimpleNamespace(site=site)))

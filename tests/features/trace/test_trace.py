@@ -2,12 +2,14 @@
 
 import json
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 
 from dynamo.features.s3.api import OPERATIONS
 from dynamo.features.trace.tracer import WATCH_S
-from tests.support.s3 import API_PORT, MIB, S3Cluster, request_of
+from tests.support.keyed_store import NOBODY, ROOT, SECRET, Store, open_bucket
+from tests.support.s3 import ADMIN, API_PORT, MIB, S3Cluster, request_of
 
 
 @pytest.fixture(scope="module")
@@ -90,3 +92,18 @@ def test_each_operation_has_the_name_that_the_aws_sdk_has_for_it() -> None:
 
     known = {*Session().get_service_model("s3").operation_names, "PostObject"}
     assert {operation.name for operation in OPERATIONS} - known == set()
+
+
+def test_a_trace_names_an_anonymous_client_and_has_no_secret() -> None:
+    store = Store()
+    open_bucket(store)
+    link = json.loads(store.call(ROOT, "POST /v1/links", {"bucket": "box", "key": "open"}).body)
+    target = urlsplit(link["url"])
+    store.call(ADMIN, "GET /v1/trace")
+    store.call(NOBODY, "GET /box/open?token=hidden", user_agent="a" * 999, cookie="hidden")
+    store.call(ROOT, "GET /box/open", user_agent="hidden")
+    assert store.call(NOBODY, f"GET {target.path}?{target.query}").status == 200
+    body = store.call(ADMIN, "GET /v1/trace").body.decode()
+    traces = [(r["key"], r["address"], r["user_agent"]) for r in json.loads(body)["requests"]]
+    assert traces == [("nobody", "127.0.0.1", "a" * 200), *[("root", "127.0.0.1", "")] * 2]
+    assert [word for word in ("hidden", "Signature", SECRET) if word in body] == []

@@ -171,9 +171,11 @@ class ForwarderConnection:
         self._tickets: TicketSemaphore | None = None
 
     def _receive(self, messages: list[links.LinkMessage]) -> None:
+        # After a stall, a request may arrive together with its withdrawal.
+        taken_back = {m.number for m in messages if type(m) is links.Withdraw and m.is_taken_back}
         for message in messages:
             if type(message) is links.Pass:
-                self._serve(message)
+                self._serve(message, is_taken_back=message.number in taken_back)
             elif type(message) is links.SendMore:
                 self._resume(message)
             elif type(message) is links.Tickets:
@@ -182,8 +184,7 @@ class ForwarderConnection:
             else:
                 self.link.send(links.BreakOff(message.number))
                 if (request := self.requests.get(message.number)) is not None:
-                    if type(message) is links.Withdraw and message.is_taken_back:
-                        request.is_counted = True
+                    request.is_counted |= message.number in taken_back
                     _cancel_request(request)
 
     def _close_tickets(self) -> None:
@@ -197,7 +198,7 @@ class ForwarderConnection:
         elif handle is not None:
             os.close(handle)
 
-    def _serve(self, message: links.Pass) -> None:
+    def _serve(self, message: links.Pass, *, is_taken_back: bool) -> None:
         site = self._sites[message.site]
         handle = self.link.handles.popleft() if message.has_socket else None
         if handle is not None and not (self._tickets and self._tickets.take()):
@@ -211,6 +212,7 @@ class ForwarderConnection:
         request = self.requests[message.number] = Request(channel, message.head)
         request.body = BufferedBody(message.body)
         request.received_bytes = len(message.body)
+        request.is_counted = is_taken_back
         request.started -= message.age_s
         site.router.serve(request)
         if request.finished:
