@@ -89,6 +89,9 @@ from dynamo.features.snapshots.service import SnapshotHoldService
 from dynamo.features.tags.api import FileTagsApi
 from dynamo.features.trace.api import TraceApi
 from dynamo.features.trace.messages import TraceRead
+from dynamo.features.usage.api import UsageApi
+from dynamo.features.usage.messages import UsageHistoryRead, UsageRead
+from dynamo.features.usage.meter import UsageMeter
 from dynamo.features.versioning.api import VersionsApi
 from dynamo.features.versioning.counter import VersionCounter
 from dynamo.features.versioning.service import VersionedFiles
@@ -176,6 +179,7 @@ class FeatureServices:
         self.disks = DiskService(kernel, preparation.host_directory, self.erasure_coding.forecasts)
         self.access = AccessControl(kernel, preparation, sealing_keys)
         self.identity = IdentityService(self.access, http_clients)
+        self.usage = _add_usage_meter(kernel, self.access)
         self.salvage = DiskSalvager(kernel, self.erasure_coding.rebalance)
         self.bootstrap = Bootstrapper(
             config.bootstrap, self.access.keys, coordinator, kernel.env.reactor
@@ -187,8 +191,7 @@ class FeatureServices:
         )
         self.settings = SettingsDriftChecker(kernel, preparation, self.access)
         self.aside = AsideService(kernel, self.erasure_coding.freeing.set_aside)
-        kernel.cluster.view.meetings.secrets = BootstrapSecrets(self.access.keys.sealing)
-        kernel.cluster.view.meetings.access = describe_access(config, self.access)
+        _add_access_to_meetings(kernel, config, self.access)
         self.merge_conflicts = MergeConflictService(coordinator, self.access.keys)
         self.rebuild = AutomaticRebuild(kernel, self.erasure_coding.forecasts, self.audit)
         self.compaction = _add_compaction(kernel, config)
@@ -202,6 +205,8 @@ class FeatureServices:
             ObstaclesRead: list_obstacles,
             ScrubSlice: ScrubSliceHandler(kernel, self.erasure_coding).handle,
             TraceRead: partial(self._tracer.read, kernel.limits.running),
+            UsageHistoryRead: self.usage.read_history,
+            UsageRead: self.usage.read,
             **self.acceptor.handlers(),
             **self.access.setup.handlers(),
             **self.aside.handlers(),
@@ -292,6 +297,7 @@ class FeatureServices:
         yield ZipsApi(coordinator).app
         yield AuditApi(coordinator, self.identity.web_identity.registry.find_url).app
         yield TraceApi(coordinator).app
+        yield UsageApi(coordinator, self.usage).app
         yield ScrubApi(self._kernel).app
         yield AsideApi(self._kernel).app
         yield RebuildApi(coordinator).app
@@ -328,6 +334,18 @@ class FeatureServices:
         yield self.uploads.app
         yield CopiesApi(coordinator, self.encryption).app
         yield FileLocksApi(coordinator).app
+
+
+def _add_usage_meter(kernel: Kernel, access: AccessControl) -> UsageMeter:
+    meter = UsageMeter(kernel.env, kernel.storage.buckets, access)
+    kernel.env.metrics.add_gauges(meter.readings)
+    return meter
+
+
+def _add_access_to_meetings(kernel: Kernel, config: Config, access: AccessControl) -> None:
+    meetings = kernel.cluster.view.meetings
+    meetings.secrets = BootstrapSecrets(access.keys.sealing)
+    meetings.access = describe_access(config, access)
 
 
 def _add_space_planner(kernel: Kernel, coding: ErasureCodingService) -> SpacePlanner:
