@@ -208,6 +208,7 @@ ROWS: dict[str, frozenset[str]] = {
     "GET /v1/room": NOBODY_ELSE,
     "GET /v1/audit": NOBODY_ELSE,
     "GET /v1/trace": NOBODY_ELSE,
+    "GET /v1/usage": NOBODY_ELSE,
     "GET /v1/events": NOBODY_ELSE,
     "GET /v1/ring": NOBODY_ELSE,
     "GET /v1/repair": NOBODY_ELSE,

@@ -22,12 +22,13 @@ const PAGES = {
   settings: () => import("./settings_page.js"),
   keys: () => import("./keys_page.js"),
   activity: () => import("./activity_page.js"),
+  usage: () => import("./usage_page.js"),
   audit: () => import("./audit_page.js"),
   where: () => import("./where_page.js"),
   api: () => import("./api_page.js"),
   login: () => import("./login_page.js"),
 };
-const MENU = [["", "Cluster"], ["files", "Files"], ["keys", "Keys"], ["activity", "Activity"], ["audit", "Audit"], ["api", "API"]];
+const MENU = [["", "Cluster"], ["files", "Files"], ["keys", "Keys"], ["usage", "Usage"], ["activity", "Activity"], ["audit", "Audit"], ["api", "API"]];
 /** Pages that every access key may open. */
 const OF_FILES = ["files", "settings", "where"];
 /** The menu entry to highlight for pages that have none of their own. */
