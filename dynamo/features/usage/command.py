@@ -9,6 +9,7 @@ import click
 
 from dynamo.cli_support.session import Session, with_cluster
 from dynamo.cli_support.terminal import print_message, print_table
+from dynamo.client.failure import Failure
 from dynamo.features.usage.rules import (
     ADMIN,
     ANONYMOUS,
@@ -31,7 +32,7 @@ ROWS_MIN = 3
 FRAME_LINES = 10
 """The lines of the screen that hold neither rows nor remarks."""
 
-_COLUMNS = ("REQUESTS", "ERRORS", "RECEIVED", "SENT")
+_NUMBERS = "REQUESTS ERRORS RECEIVED SENT"
 _TITLES = {
     "key": {ANONYMOUS: "(anonymous)", ADMIN: "(admin)", OTHER_KEYS: "(other keys)"},
     "bucket": {OTHER_BUCKETS: "(other or missing buckets)"},
@@ -51,7 +52,9 @@ def command(session: Session, once: bool) -> None:
     """
     client = session.client()
     while True:
-        response = client.request("GET", "/v1/usage")
+        response = client.request("GET", "/v1/usage", accept=(404,))
+        if response.status == 404:
+            raise Failure("This node is too old to count. Upgrade it, or ask another with --node.")
         usage = response.json()
         remarks = _list_remarks(usage)
         if session.as_json:
@@ -75,16 +78,20 @@ def _print_usage(usage: Json, rows_max: int | None) -> None:
         click.echo(f"No requests in the last {period}.")
         return
     click.echo(f"The last {period}:")
-    for kind, rows in ("key", usage["keys"]), ("bucket", usage["buckets"]):
-        if rows:
-            click.echo()
-            _print_rows(kind, rows, rows_max or len(rows))
+    click.echo()
+    keys = _format_rows("key", usage["keys"], rows_max)
+    print_table(("KEY", "REQUESTS", "ERRORS", "RECEIVED", "SENT"), keys, right=_NUMBERS)
+    _print_omitted(len(usage["keys"]) - len(keys))
+    if buckets := _format_rows("bucket", usage["buckets"], rows_max):
+        click.echo()
+        print_table(("BUCKET", "REQUESTS", "ERRORS", "RECEIVED", "SENT"), buckets, right=_NUMBERS)
+        _print_omitted(len(usage["buckets"]) - len(buckets))
 
 
-def _print_rows(kind: str, rows: Sequence[Json], rows_max: int) -> None:
+def _format_rows(kind: str, rows: Sequence[Json], rows_max: int | None) -> list[Sequence[str]]:
     counts = {row[kind]: Counts(*(row[f] for f in Counts.__struct_fields__)) for row in rows}
-    shown_labels = set(select_busiest(counts, rows_max))
-    cells = [
+    shown_labels = set(select_busiest(counts, rows_max or len(rows)))
+    return [
         (
             _TITLES[kind].get(row[kind]) or format_access_key(row[kind], row.get("name", "")),
             *(render_number(row["requests"]), render_number(row["errors"])),
@@ -93,9 +100,11 @@ def _print_rows(kind: str, rows: Sequence[Json], rows_max: int) -> None:
         for row in rows
         if row[kind] in shown_labels
     ]
-    print_table((kind.upper(), *_COLUMNS), cells, right=" ".join(_COLUMNS))
-    if len(cells) < len(rows):
-        click.echo(f"{render_number(len(rows) - len(cells))} more; --once shows all.")
+
+
+def _print_omitted(count: int) -> None:
+    if count:
+        click.echo(f"{render_number(count)} more; --once shows all.")
 
 
 def _list_remarks(usage: Json) -> list[str]:
