@@ -2,12 +2,13 @@
 
 import re
 import socket
-from itertools import count
 from pathlib import Path
+from time import monotonic
 
 import pytest
 import pytest_twisted
 
+from dynamo.features.multicore.forwarding.sender import OVERDUE_S
 from tests.live.test_hosts import running
 from tests.support.processes import ASK_S, Cluster, until
 
@@ -17,37 +18,16 @@ FILES = 8
 LARGE = bytes(8_000_000)
 
 
-async def check_counts(cluster: Cluster, bucket: str) -> None:
-    """Send requests for a new bucket, abort some, and compare the counts."""
-    created = await cluster.ask("n1", "PUT", f"/v1/buckets/{bucket}")
-    sent_bytes = len(created.body)
-    paths = [f"/v1/buckets/{bucket}/objects/{number}" for number in range(FILES)]
-    for path in paths:
-        for method, body in ("PUT", bytes(1000)), ("HEAD", None), ("GET", None):
-            sent_bytes += len((await cluster.ask("n1", method, path, body)).body)
+class SlowReads:
+    """Counts the reads that both processes may have served, because the machine has stalled."""
 
-    async def read_row() -> list[int]:
-        rows = (await cluster.ask("n1", "GET", "/v1/usage")).json()["buckets"]
-        row = next(row for row in rows if row["bucket"] == bucket)
-        return [row[field] for field in ("requests", "errors", "received_bytes", "sent_bytes")]
+    count = 0
 
-    assert await read_row() == [1 + 3 * FILES, 0, 1000 * FILES, sent_bytes]
+    def __enter__(self) -> None:
+        self._began = monotonic()
 
-    await cluster.ask("n1", "PUT", paths[0], LARGE)
-    for _ in range(FILES):
-        address = "127.0.0.1", cluster["n1"].api
-        with socket.create_connection(address, ASK_S) as client, client.makefile("rb") as stream:
-            client.sendall(f"GET {paths[0]} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n".encode())
-            stream.read(300_000)
-
-    async def read_idle_page() -> str:
-        page = (await cluster.ask("n1", "GET", "/metrics")).body.decode()
-        return page if add_samples(page, 'requests_in_progress{port="api"') == 1 else ""
-
-    page = await until(read_idle_page, "the downloads have ended", ASK_S)
-    assert (await read_row())[:2] == [2 + 4 * FILES, 0]
-    assert add_samples(page, f'bucket_requests_total{{bucket="{bucket}",process=') == 2 + 4 * FILES
-    assert add_samples(page, "key_errors_total") == 0
+    def __exit__(self, *_: object) -> None:
+        self.count += monotonic() - self._began >= OVERDUE_S
 
 
 def add_samples(page: str, start: str) -> float:
@@ -56,12 +36,38 @@ def add_samples(page: str, start: str) -> float:
 
 @pytest_twisted.ensureDeferred
 async def test_forwarded_and_aborted_requests_count_once(tmp_path: Path) -> None:
+    slow = SlowReads()
+
+    async def read_row() -> list[int]:
+        rows = (await cluster.ask("n1", "GET", "/v1/usage")).json()["buckets"]
+        (row,) = (row for row in rows if row["bucket"] == "c")
+        return [row[field] for field in ("requests", "errors", "received_bytes", "sent_bytes")]
+
+    async def read_idle_page() -> str:
+        page = (await cluster.ask("n1", "GET", "/metrics")).body.decode()
+        return page if add_samples(page, 'requests_in_progress{port="api"') == 1 else ""
+
     async with running(Cluster(tmp_path, ["n1"], {"node": {"processes": 2}}, seeds=[])) as cluster:
-        # If the machine stalls, both processes may really serve a read, and count it.
-        for attempt in count(1):
-            try:
-                await check_counts(cluster, f"b{attempt}")
-                return
-            except AssertionError:
-                if attempt == 3:
-                    raise
+        sent_bytes = len((await cluster.ask("n1", "PUT", "/v1/buckets/c")).body)
+        paths = [f"/v1/buckets/c/objects/{number}" for number in range(FILES)]
+        for path in paths:
+            sent_bytes += len((await cluster.ask("n1", "PUT", path, bytes(1000))).body)
+            for method in "HEAD", "GET":
+                with slow:
+                    sent_bytes += len((await cluster.ask("n1", method, path)).body)
+        requests, errors, received, sent = await read_row()
+        assert 0 <= requests - (1 + 3 * FILES) <= slow.count
+        assert 0 <= sent - sent_bytes <= 1000 * slow.count
+        assert (errors, received) == (0, 1000 * FILES)
+
+        await cluster.ask("n1", "PUT", paths[0], LARGE)
+        for _ in range(FILES):
+            client = socket.create_connection(("127.0.0.1", cluster["n1"].api), ASK_S)
+            with client, client.makefile("rb") as stream, slow:
+                client.sendall(f"GET {paths[0]} HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n".encode())
+                stream.read(300_000)
+        page = await until(read_idle_page, "the downloads have ended", ASK_S)
+        requests, errors, *_ = await read_row()
+        assert 0 <= requests - (2 + 4 * FILES) <= slow.count
+        assert add_samples(page, 'bucket_requests_total{bucket="c",process=') == requests
+        assert add_samples(page, "key_errors_total") == errors == 0
