@@ -14,6 +14,7 @@ _RANDOM_TEXT = re.compile(r"[\w+/=-]{32,}")
 _SECRET_FIELD = re.compile(r"(secret|token|password|url)$")
 _SECRET_HEADER = r"(?:x-amz-security-token|x-amz-[a-z-]+-customer-key|authorization|cookie)"
 _SIGNED_SECRET = re.compile(rf"(?im)(^{_SECRET_HEADER}:).*|((?:^|&){_SECRET_HEADER}=)[^&\n]*")
+_LINK_SECRET = re.compile(r"(?i)((?:Signature|Security-Token)(?:=|%(?:25)*3D))[^&]+")
 
 
 def can_be_secret(key_id: str) -> bool:
@@ -41,6 +42,11 @@ def redact_url(url: str) -> str:
 def redact_signed_text(text: str) -> str:
     """Hide the secret headers and parameters in a canonical request or a string to sign."""
     return _SIGNED_SECRET.sub(rf"\1\2{HIDDEN}", text)
+
+
+def redact_link(path: str) -> str:
+    """Hide the signature in a path. A client that escapes a presigned URL sends it as the name."""
+    return _LINK_SECRET.sub(rf"\1{HIDDEN}", path)
 
 
 def is_secret_field(path: str) -> bool:

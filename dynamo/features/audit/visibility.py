@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from dynamo.features.audit.rules import AuditEntry
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
-from dynamo.text.redaction import HIDDEN
+from dynamo.text.redaction import HIDDEN, redact_link
 from dynamo.text.setting_changes import SettingChange
 
 _PURGE = "POST /v1/deleted-buckets/<bucket>/purge"
@@ -51,7 +51,12 @@ def _is_in_lifetime(entry: AuditEntry, bucket: Bucket) -> bool:
 
 
 def show_to_observer(entry: AuditEntry) -> AuditEntry:
-    """Hide the conditions of policies. One on `aws:Referer`, for example, acts as a password."""
+    """Hide the signatures of links, and the conditions of policies.
+
+    A condition on `aws:Referer`, for example, acts as a password.
+    """
+    file, target, version = map(redact_link, (entry.file, entry.target, entry.version))
+    entry = replace(entry, file=file, target=target, version=version)
     changes = tuple(
         SettingChange(change.setting, _hide_conditions(change.old), _hide_conditions(change.new))
         for change in entry.changes

@@ -16,6 +16,7 @@ from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.ops.cluster.survey import SilentNode, estimate_reply_count, query_all_members
 from dynamo.rest.parameters import SECONDS, read_query
+from dynamo.text.redaction import redact_link
 
 REQUESTS_MAX = 3000
 """Maximum traces requested from all members together."""
@@ -67,7 +68,11 @@ class TraceApi:
         replies, silent_nodes = await query_all_members(
             view, self.coordinator.clock, trace_read, REPLY_TIMEOUT_S
         )
-        traces = [trace for reply in replies.values() for trace in reply.requests]
+        traces = [
+            msgspec.structs.replace(trace, file=redact_link(trace.file))
+            for reply in replies.values()
+            for trace in reply.requests
+        ]
         traces.sort(key=attrgetter("began", "node", "number"))
         return json_response(
             _TraceJson(traces, any(reply.is_cut for reply in replies.values()), silent_nodes)

@@ -3,7 +3,7 @@ nothing."""
 
 import json
 import re
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 import pytest
 
@@ -111,6 +111,9 @@ def plant_secrets(store):
     send(session, "DELETE /box/secret/a")
     for token, line in (
         ("", f"DELETE {path}?{query}"),
+        ("", f"GET {path}%3F{query}"),
+        ("", f"PUT {quote(f'{path}?{query}')}"),
+        ("", f"DELETE {quote(quote(f'{path}?{query}'))}"),
         ("root.planted-wrong-secret", "DELETE /box/open"),
         ("planted-wrong-token-that-is-long-enough", "DELETE /v1/keys/root"),
     ):
