@@ -56,4 +56,8 @@ class NoAdminGate:
 
 def require_operator_port(request: Request) -> None:
     if not request.is_on_operator_port:
-        raise AccessDenied("admin_port", "This endpoint is served only on the admin port.")
+        raise AccessDenied(
+            "admin_port",
+            "This endpoint is served only on the admin port. Use the address in the node's "
+            "`listen.admin`.",
+        )

@@ -30,7 +30,7 @@ def test_top_shows_both_tables_and_says_what_is_missing(store: ScriptedNode) -> 
         "(other or missing buckets) 8,160 2 0 B 3.4 MB",
     ]
     assert result.stderr.splitlines() == [
-        "The counts of n2 are missing: is down.",
+        "The counts of n2 are missing (is down).",
         "n1 has started in this period, and earlier requests are not counted.",
     ]
 

@@ -113,7 +113,7 @@ def _list_remarks(usage: Json) -> list[str]:
     for node in usage["silent"]:
         nodes_by_reason.setdefault(node["why"], []).append(node["node"])
     remarks = [
-        f"The counts of {render_names(nodes)} are missing: {reason}."
+        f"The counts of {render_names(nodes)} are missing ({reason})."
         for reason, nodes in nodes_by_reason.items()
     ]
     if usage["started"]:

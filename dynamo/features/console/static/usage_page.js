@@ -79,7 +79,7 @@ export function show() {
 function report(usage) {
   const {keys, buckets, silent, started} = usage;
   return html`${[...Map.groupBy(silent, ({why}) => why)].map(([why, nodes]) =>
-      html`<p class="notice" role="status">The counts of ${names(nodes.map(({node}) => node))} are missing: ${why}.</p>`)}
+      html`<p class="notice" role="status">The counts of ${names(nodes.map(({node}) => node))} are missing (${why}).</p>`)}
     <div class="usage">${card("Access keys", "Key", keys, usage)}${card("Buckets", "Bucket", buckets, usage)}
     ${started.length ? html`<p class="dim">${names(started)} ${started.length === 1 ? "has" : "have"} started in this period, and earlier requests are not counted.</p>` : nothing}</div>`;
 }
