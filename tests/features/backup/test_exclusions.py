@@ -71,6 +71,17 @@ def test_a_restore_names_the_newest_snapshot_with_the_bucket(site, new):
     assert "Restored 3 files" in new.run("restore dir cache --as-of", 0, as_of).stderr
 
 
+@pytest.mark.parametrize("place", ["", "cache"])
+def test_the_advice_for_an_earlier_time_does_not_lead_to_later_damage(site, new, place):
+    site.run("make dir")
+    before_damage = site.counts("make dir --exclude cache")["time"]
+    site.s3.put("small", b"damaged", "cache")
+    site.run("make dir")
+    message = new.run(f"restore dir {place} --as-of {before_damage}", 3 * bool(place)).stderr
+    new.run("restore dir cache --as-of", 0, message.partition("--as-of '")[2].partition("'")[0])
+    assert new.s3.ask("GET", "/cache/small").body == b"small"
+
+
 @pytest.mark.long
 def test_a_restore_leaves_an_excluded_bucket_alone():
     site = Secured()

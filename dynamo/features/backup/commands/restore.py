@@ -20,7 +20,7 @@ from dynamo.features.backup.commands.arguments import (
     with_folder,
 )
 from dynamo.features.backup.engine.cluster_client import BackupClient
-from dynamo.features.backup.engine.exclusions import LastCopy, describe_exclusions, find_last_copies
+from dynamo.features.backup.engine.exclusions import describe_exclusions, find_last_copies
 from dynamo.features.backup.engine.progress import format_counts, format_snapshot_time, warn
 from dynamo.features.backup.engine.repository import (
     BackupFileDamaged,
@@ -189,18 +189,22 @@ def _confirm_risks(run: RestoreRun, empty_buckets: list[str], yes: bool) -> None
 
 
 def _warn_of_exclusions(snapshots: SnapshotBrowser, now: float) -> None:
-    excluded = snapshots.selected.excluded
-    copies = find_last_copies(snapshots.repo, excluded)
-    for name in excluded:
-        advice = _suggest_copy(copies.get(name), now)
+    for name, advice in _suggest_copies(snapshots.repo, snapshots.selected, now).items():
         warn(f"The bucket {name} was excluded from this snapshot, and is not restored. {advice}")
 
 
-def _suggest_copy(copy: LastCopy | None, now: float) -> str:
-    if copy is None:
-        return "No other snapshot has it."
-    as_of = format_snapshot_time(copy.time_ms, now)
-    return f"To get its newest copy, restore that bucket with --as-of '{as_of}'."
+def _suggest_copies(repo: BackupRepository, snapshot: BackupState, now: float) -> dict[str, str]:
+    """Say where each excluded bucket is. A later copy may have the damage that is to be undone."""
+    earlier = find_last_copies(repo, snapshot.excluded, snapshot.time_ms)
+    later = find_last_copies(repo, set(snapshot.excluded).difference(earlier))
+    advice = dict.fromkeys(snapshot.excluded, "No other snapshot has it.")
+    for name, copy in (earlier | later).items():
+        start = "To get its last copy before that"
+        if name in later:
+            start = "Only later snapshots have it. To get the newest copy"
+        as_of = format_snapshot_time(copy.time_ms, now)
+        advice[name] = f"{start}, restore that bucket with --as-of '{as_of}'."
+    return advice
 
 
 def _suggest_snapshots(
@@ -328,7 +332,7 @@ def _choose_snapshot(
             reason = reason or f"The snapshot of {newest_name} is damaged."
             continue
         if bucket in snapshot.excluded and not reason:
-            advice = _suggest_copy(find_last_copies(repo, [bucket]).get(bucket), now)
+            advice = _suggest_copies(repo, snapshot, now)[bucket]
             raise Failure(
                 f"The bucket {bucket!r} was excluded from the snapshot of {newest_name}. {advice}",
                 EXIT_NOT_FOUND,
