@@ -49,8 +49,11 @@ async def test_an_observer_keeps_only_its_grants_after_a_rollback(tmp_path):
 
         await restart(LAST.code)
         assert await list_allowed("kept") == ["buckets/own/objects"]
+        declaration = tmp_path / "keys.yaml"
+        declaration.write_text("keys: {kept: {observe: false}}")
         for line, key, reason in (
             ("status", "kept", "needs the admin token"),
+            (f"apply {declaration}", "", "too old for `observe`"),
             ("key make new --observe", "", "runs an older release"),
         ):
             status, output = await dynamo(line, key)

@@ -88,7 +88,7 @@ class KeyPlanner:
         plan.warnings += _review_policy(key, existing)
         self._plan_expiry(plan, key, existing)
         self._plan_grants(plan, key, existing)
-        plan.steps += _plan_observe(key, existing)
+        _plan_observe(plan, key, existing)
 
     def _plan_creation(self, key: Entry) -> Iterator[Step]:
         document = key.settings.get("policy")
@@ -177,12 +177,16 @@ class KeyPlanner:
             plan.warnings.append(Note(key.source.line, message))
 
 
-def _plan_observe(key: Entry, existing: Json) -> Iterator[Step]:
+def _plan_observe(plan: Plan, key: Entry, existing: Json) -> None:
     was_observer = bool(existing.get("observe"))
-    if (observe := key.settings.get("observe", was_observer)) != was_observer:
+    if existing and "observe" not in existing and "observe" in key.settings:
+        message = "This node is too old for `observe`. Upgrade it, or ask another with --node."
+        plan.blockers.append(Note(key.line_of("observe"), message))
+    elif (observe := key.settings.get("observe", was_observer)) != was_observer:
         phase, action = (Phase.PERMISSIONS, "allow") if observe else (Phase.REVOCATIONS, "disallow")
         path = make_path("keys", key.name, "observe")
-        yield Step(phase, key, [Change(f"{action} observe")], "PUT", path, {"observe": observe})
+        changes = [Change(f"{action} observe")]
+        plan.steps.append(Step(phase, key, changes, "PUT", path, {"observe": observe}))
 
 
 def _plan_new_grant(plan: Plan, key: Entry, grant: Grant) -> None:

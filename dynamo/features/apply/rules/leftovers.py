@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from shlex import quote
 
 from dynamo.features.access.rules.anonymous_access import can_policy_admit_anonymous
+from dynamo.features.access.rules.bucket_rules import ACL
 from dynamo.features.access.rules.service_accounts import (
     format_accounts,
     is_valid,
@@ -12,6 +13,7 @@ from dynamo.features.access.rules.service_accounts import (
 from dynamo.features.apply.rules.declaration import Declaration, Entry
 from dynamo.features.apply.rules.state import Json, State
 from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Phase, Step, make_path
+from dynamo.kernel.model.formats.settings import label_of
 from dynamo.text.phrases import format_access_key, render_names
 
 
@@ -40,6 +42,18 @@ def review_public_access(bucket: Entry, result: Json, state: State) -> Iterator[
             line,
             f"The public ACL of {name} still gives anonymous clients or all keys access. {advice}",
         )
+
+
+def review_shared_access(declaration: Declaration, state: State) -> Iterator[Note]:
+    """Report the policies and ACLs by which an owner may have let other keys in."""
+    for name, bucket in declaration.buckets.items():
+        line = bucket.source.line
+        if state.buckets.get(name, {}).get("policy") and "policy" not in bucket.settings:
+            advice = "Declare it, or write `policy: none`."
+            yield Note(line, f"{name} has a policy that the file does not name. {advice}")
+        if label_of(ACL) in state.survey.other_settings.get(name, ()):
+            advice = "Use grants or a policy instead, and set the ACL to `private` through S3."
+            yield Note(line, f"{name} has an ACL, which a file cannot declare. {advice}")
 
 
 def review_other_buckets(declaration: Declaration, state: State) -> Iterator[Note]:
