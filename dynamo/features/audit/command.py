@@ -130,6 +130,11 @@ def command(
             click.echo(f"No matching entries.{advice}", err=True)
         for note in _list_notes(entries, page, period_start, now):
             click.echo(note, err=True)
+    if (key or target) and page.get("mixed", True):
+        warn(
+            "Some nodes run an older release. In their logs, this search finds no changes of a "
+            "key, no attempts with its ID, and no move by its new name."
+        )
     _warn_of_gaps(page["gaps"], period_start, now)
     # An owner may not ask which nodes are evicted.
     _report_silent_nodes(session, silent_nodes, query.get("since", "") * (route == _WHOLE_LOG))
