@@ -38,7 +38,7 @@ echo kept | dynamo cp - check/hello.txt
 dynamo cat check/hello.txt
 {declaration}
 {check.strip()} || echo "status $? with an undeclared key"
-echo '  ops: {{create_buckets: true, owner: [check]}}' >> teams.yaml
+echo '  {re.search("`(ops: .*?)`", TEAMS)[1]}' >> teams.yaml
 {check}
 {without_token(on_call)}
 {backup.replace("/mnt/backup", ".")}
