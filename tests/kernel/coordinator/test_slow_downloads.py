@@ -154,7 +154,7 @@ def test_downloads_that_wait_for_a_turn_leave_their_memory_to_the_one_that_has_i
         current.set(timeline)
         body = b""
         async for piece in coordinator.stream(found, found.record.siblings()[0], 0, len(NEW)):
-            buffered.append(budget.used)
+            buffered.append((budget.used, len(piece)))
             allowance.bytes_left -= len(piece)
             body += piece
         return body
@@ -168,7 +168,7 @@ def test_downloads_that_wait_for_a_turn_leave_their_memory_to_the_one_that_has_i
     buffered.clear()
     allowances[0].turn.callback(None)
     cluster.pass_time(0.01)
-    assert buffered[0] == CHUNK_BYTES
+    assert (buffered[0], buffered[-1]) == ((CHUNK_BYTES, PIECE_BYTES), (0, PIECE_BYTES // 8))
     downloads.pop().addErrback(lambda failure: failure.trap(CancelledError)).cancel()
     while budget.paused_download_count:
         next(each for each in allowances if not each.turn.called).turn.callback(None)

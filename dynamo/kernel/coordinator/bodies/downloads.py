@@ -234,9 +234,15 @@ def _choose_buffer_bytes(budget: MemoryBudget) -> int:
     return _fit_buffer_bytes(budget.share_bytes(buffer_count))
 
 
-def _choose_piece_bytes(budget: MemoryBudget) -> int:
-    """Count paused downloads too, since their callers still refer to the last piece."""
-    return _fit_buffer_bytes(budget.share_bytes(budget.download_count)) // PIECES_PER_BUFFER
+def _choose_piece_bytes(budget: MemoryBudget, unsent_bytes: int) -> int:
+    """Return the size of the next piece of a buffer that has `unsent_bytes` left.
+
+    While a download is paused, its callers still refer to the last piece. So the size of that one
+    allows for all downloads, and not only for those with a buffer.
+    """
+    size = _choose_buffer_bytes(budget) // PIECES_PER_BUFFER
+    last_size = _fit_buffer_bytes(budget.share_bytes(budget.download_count)) // PIECES_PER_BUFFER
+    return unsent_bytes - last_size if last_size < unsent_bytes <= size else size
 
 
 async def _wait_for_turn(budget: MemoryBudget, size: int) -> None:
@@ -304,7 +310,7 @@ class EvictableChunkBuffer:
         if len(self._data) != len(self._window):
             raise MissingChunks((self._span.digest,))
         offset = start - self._window.start
-        piece_bytes = _choose_piece_bytes(self._budget)
+        piece_bytes = _choose_piece_bytes(self._budget, self._window.stop - start)
         piece = self._data[offset : offset + piece_bytes]
         if start + piece_bytes < self._window.stop:
             self._budget.register_evictable(self._evict)
