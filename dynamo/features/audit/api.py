@@ -120,10 +120,11 @@ class _AuditPageJson(msgspec.Struct):
     dropped: list[_DroppedJson]
     logs: list[_LogJson]
     gaps: list[_GapJson]
+    """The permanent gaps that can affect the searched period."""
+
     mixed: bool
     """True while a node runs an older release. A search of its log finds no changes of a key, no
     attempts with a key's id, and no move by its new name."""
-    """The permanent gaps that can affect the searched period."""
 
 
 @attrs.define(eq=False, repr=False)
