@@ -54,6 +54,7 @@ async def test_an_observer_keeps_only_its_grants_after_a_rollback(tmp_path):
         for line, key, reason in (
             ("status", "kept", "needs the admin token"),
             (f"apply {declaration}", "", "too old for `observe`"),
+            (f"apply --check {declaration}", "", "too old for --check"),
             ("key make new --observe", "", "runs an older release"),
         ):
             status, output = await dynamo(line, key)

@@ -38,6 +38,8 @@ from dynamo.features.apply.rules.steps import (
 )
 from dynamo.text.phrases import render_names
 
+OLD_NODE_ADVICE = "Upgrade it, or ask another with --node."
+
 _OWNERSHIP = (
     "until the key is revoked, it owns the buckets that it has created, and the first key also "
     "those of the admin token"
@@ -88,7 +90,10 @@ class KeyPlanner:
         plan.warnings += _review_policy(key, existing)
         self._plan_expiry(plan, key, existing)
         self._plan_grants(plan, key, existing)
-        _plan_observe(plan, key, existing)
+        if "observe" in key.settings and not self.state.shows_observers:
+            message = f"This node is too old for `observe`. {OLD_NODE_ADVICE}"
+            plan.blockers.append(Note(key.line_of("observe"), message))
+        plan.steps += _plan_observe(key, existing)
 
     def _plan_creation(self, key: Entry) -> Iterator[Step]:
         document = key.settings.get("policy")
@@ -177,16 +182,12 @@ class KeyPlanner:
             plan.warnings.append(Note(key.source.line, message))
 
 
-def _plan_observe(plan: Plan, key: Entry, existing: Json) -> None:
+def _plan_observe(key: Entry, existing: Json) -> Iterator[Step]:
     was_observer = bool(existing.get("observe"))
-    if existing and "observe" not in existing and "observe" in key.settings:
-        message = "This node is too old for `observe`. Upgrade it, or ask another with --node."
-        plan.blockers.append(Note(key.line_of("observe"), message))
-    elif (observe := key.settings.get("observe", was_observer)) != was_observer:
+    if (observe := key.settings.get("observe", was_observer)) != was_observer:
         phase, action = (Phase.PERMISSIONS, "allow") if observe else (Phase.REVOCATIONS, "disallow")
         path = make_path("keys", key.name, "observe")
-        changes = [Change(f"{action} observe")]
-        plan.steps.append(Step(phase, key, changes, "PUT", path, {"observe": observe}))
+        yield Step(phase, key, [Change(f"{action} observe")], "PUT", path, {"observe": observe})
 
 
 def _plan_new_grant(plan: Plan, key: Entry, grant: Grant) -> None:
