@@ -12,7 +12,7 @@ def test_a_full_bucket_is_named_and_changes_no_exit_status(store: ScriptedNode) 
     store.fill({"a": bytes(1000)}, "team")
     assert "QUOTA" not in dynamo(store, "bucket ls").stdout
     dynamo(store, "bucket set team --max 1000B")
-    assert " 100 % of 1 kB " in dynamo(store, "bucket ls").stdout
+    assert " 100 % of 1 kB\n" in dynamo(store, "bucket ls").stdout
     assert store.real is not None
     store.real.cluster.pass_time(CACHE_S)
     problems = json.loads(store.real.ask("GET", "/v1/problems", port=API_PORT).body)["problems"]

@@ -481,7 +481,6 @@ def print_buckets(session: Session) -> None:
             bucket["name"] + "/",
             _mark_approximate(bucket, render_number(bucket.get("objects"))),
             _mark_approximate(bucket, render_size(bucket.get("bytes"))),
-            *[_describe_quota(bucket)] * has_quota,
             str(bucket.get("n") or "default"),
             *[code_names.get(bucket["name"], "off")] * bool(code_names),
             bucket["conflicts"],
@@ -489,6 +488,7 @@ def print_buckets(session: Session) -> None:
             + (" (undeleted)" if bucket.get("undeleted") else ""),
             *[(summary or MISSING) if "anonymous_access" in bucket else "not shown"]
             * has_open_bucket,
+            *[_describe_quota(bucket)] * has_quota,
         )
         for bucket, summary in zip(buckets, summaries, strict=True)
     ]
@@ -496,12 +496,12 @@ def print_buckets(session: Session) -> None:
         "BUCKET",
         "FILES",
         "SIZE",
-        *["QUOTA"] * has_quota,
         "REPLICAS",
         *["CODE"] * bool(code_names),
         "CONFLICTS",
         "CREATED",
         *["WITHOUT A KEY"] * has_open_bucket,
+        *["QUOTA"] * has_quota,
     )
     print_table(header, rows, right="FILES SIZE QUOTA")
     if not is_exact:

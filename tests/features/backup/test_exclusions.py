@@ -29,7 +29,8 @@ def test_an_exclusion_is_named_everywhere_and_holds_for_one_run(site, new):
     result = site.run("make dir --exclude cache/ --exclude cache")
     assert "cache is excluded. No snapshot has it." in result.stderr
     assert "Saved 1 bucket, without cache: 1 file" in result.stderr
-    assert site.run("ls dir").stdout.rstrip().endswith("without cache")
+    last_column = [line.split()[-1] for line in site.run("ls dir").stdout.splitlines()]
+    assert last_column == ["EXCLUDED", "cache"]
     assert "It excludes cache." in site.run("check dir").stderr
     assert status_line(site).endswith("ago, without cache.")
     assert new.counts("restore dir") == {"restored": 1, "excluded": ["cache"]}

@@ -71,6 +71,7 @@ def ls(session: Session, path: Path, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps({"snapshots": list(summaries.values())}))
         return
+    has_exclusion = any(summary["excluded"] for summary in summaries.values())
     rows = [
         (
             format_snapshot_time(time_ms, session.timing.wall()),
@@ -78,21 +79,13 @@ def ls(session: Session, path: Path, as_json: bool) -> None:
             render_number(summary["buckets"]),
             render_number(summary["files"]),
             "" if summary["damaged"] else render_size(summary["bytes"]),
-            _format_remark(summary),
+            "damaged" if summary["damaged"] else "" if summary["complete"] else "not complete",
+            *[", ".join(summary["excluded"] or ())] * has_exclusion,
         )
         for time_ms, summary in summaries.items()
     ]
-    header = ("TIME", "CLUSTER", "BUCKETS", "FILES", "SIZE", "NOTE")
-    print_table(header, rows, "BUCKETS FILES SIZE", wrapped="NOTE")
-
-
-def _format_remark(summary: dict[str, Any]) -> str:
-    if summary["damaged"]:
-        return "damaged"
-    remarks = [] if summary["complete"] else ["not complete"]
-    if names := summary["excluded"]:
-        remarks.append(f"without {render_names(names, len(names))}")
-    return ", ".join(remarks)
+    header = ("TIME", "CLUSTER", "BUCKETS", "FILES", "SIZE", "", *["EXCLUDED"] * has_exclusion)
+    print_table(header, rows, "BUCKETS FILES SIZE", wrapped="EXCLUDED" * has_exclusion)
 
 
 def _describe_snapshot(repo: BackupRepository, time_ms: int) -> dict[str, Any]:

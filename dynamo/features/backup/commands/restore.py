@@ -101,7 +101,8 @@ def restore(
         counts = run.run(empty_buckets)
         if session.as_json:
             report = {category: counts[category] for category in _JSON_COUNTERS}
-            click.echo(json.dumps({**report, "excluded": snapshots.selected.excluded}))
+            excluded = snapshots.selected.excluded
+            click.echo(json.dumps({**report, "excluded": excluded} if excluded else report))
         if not bucket:
             _warn_of_exclusions(snapshots, now)
         problem = _suggest_snapshots(snapshots, options, has_restored=bool(counts["restored"]))
