@@ -123,7 +123,7 @@ WITHOUT_ALLOW = re.compile(r"GET /(|v1/(buckets|codes|mirrors))|.* /status/|PUT 
 """Every key may use these routes, and a bucket policy does not apply to them."""
 
 NOT_BY_BUCKET_POLICY = re.compile(r"GET /v1/buckets/box(/code|/ring)?")
-NOT_BY_IDENTITY_POLICY = re.compile(r".* /v1/buckets/box/(keys.*|access)")
+NOT_BY_IDENTITY_POLICY = re.compile(r".* /v1/buckets/box/(keys.*|access|audit)")
 SHARING = re.compile(
     r"(PUT|DELETE) /box\?(policy|publicAccessBlock|ownershipControls|replication|notification)"
     r"|(PUT|POST|DELETE) /v1/buckets/box/(mirrors|webhooks|keys/).*"
