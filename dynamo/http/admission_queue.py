@@ -30,8 +30,12 @@ TURN_REQUESTS_MAX = 32
 """One reactor iteration starts at most this many requests. It stops after `TURN_S`, but only on
 a busy node, because requests that start together share batches and commits."""
 
-TURN_REFUSALS_MAX = 256
-"""One reactor iteration refuses at most this many requests of a key."""
+TURN_REFUSALS_MAX = 1024
+"""One reactor iteration refuses at most this many requests of a key.
+
+That is four times the connections that it accepts. Refusals must overtake the clients' timeouts:
+a refused client reuses its connection, but one that gives up opens another, which costs far more.
+"""
 
 RECHECK_INTERVAL_S = 0.025
 """The pause at the concurrency limit. The requests that start after it share batches."""
@@ -46,7 +50,7 @@ class AdmissionQueue:
     """The queue of all client ports, in which access keys take turns.
 
     `running` holds the requests in progress. The queue holds at most one request for each open
-    connection. Those of closed connections stay until their turn, or until they are refused.
+    connection. Those of connections that closed at once stay until their turn, or their refusal.
     """
 
     def __init__(
@@ -120,18 +124,23 @@ class AdmissionQueue:
             self._returnable[request] = None
         self.waiting[request] = key, start
         self._turns.add(key, request)
-        request.on_abandoned = partial(self._count_abandonment, key, request.queued_at)
+        request.on_abandoned = partial(self._handle_abandonment, key)
         self._ensure_turn()
 
     def _find_wait_s(self, key: str, now: float) -> float:
         oldest = next(iter(self._turns.items_of(key)), None)
         return 0.0 if oldest is None else now - oldest.queued_at
 
-    def _count_abandonment(self, key: str, queued_at: float) -> None:
+    def _handle_abandonment(self, key: str, request: Request) -> None:
         now = self._clock.seconds()
-        wait_s = self._find_wait_s(key, now)
-        if key in self._turns and self._meters[key].count_abandonment(now, now - queued_at, wait_s):
+        age_s, wait_s = now - request.queued_at, self._find_wait_s(key, now)
+        if key in self._turns and self._meters[key].count_abandonment(now, age_s, wait_s):
             self._begin_overload(key, now)
+        # It would use up a turn, and make later clients seem to leave long before theirs.
+        # A client that half-closes sooner may still wait for its response.
+        if age_s >= SHORT_WAIT_S and request in self.waiting:
+            self._remove(request)
+            reject_overloaded(request, "request queue")
 
     def _begin_overload(self, key: str, now: float) -> None:
         self._overloaded_until.setdefault(key, now + OVERLOAD_S)

@@ -73,6 +73,12 @@ def report_request(request: Request, audit: Audit | None) -> None:
         audit(request)
 
 
+def _report_abandonment(request: Request) -> None:
+    on_abandoned, request.on_abandoned = request.on_abandoned, None
+    if on_abandoned is not None and not (request.startedWriting or request.is_long_poll):
+        on_abandoned(request)
+
+
 @implementer(IHalfCloseableProtocol)
 class Channel(ResponseChannel):
     """An incoming connection from a client or peer. Calls `serve` for each request."""
@@ -147,7 +153,8 @@ class Channel(ResponseChannel):
     def readConnectionLost(self) -> None:
         """Handle a half-close by the client, which may still read the response."""
         self._end_input()
-        self._report_abandonment()
+        if self._request is not None:
+            _report_abandonment(self._request)
         if self._state in BETWEEN_REQUESTS and not self.is_next_request_due:
             self._start_next_request()
         elif self._state in RECEIVING:
@@ -166,19 +173,12 @@ class Channel(ResponseChannel):
         self.unsent = 0
         self._release_buffers()
         self._deadline.stop()
-        self._report_abandonment()
         request, self._request = self._request, None
         if request is not None:
             request.connectionLost(reason)
+            _report_abandonment(request)
         self.cancel_write_waiter()
         self.site.connections.remove(self)
-
-    def _report_abandonment(self) -> None:
-        request = self._request
-        if request is not None and (on_abandoned := request.on_abandoned) is not None:
-            request.on_abandoned = None
-            if not (request.startedWriting or request.is_long_poll):
-                on_abandoned()
 
     def on_blocked_changed(self) -> None:
         """Update timeouts and flow control when the client stops or resumes reading."""

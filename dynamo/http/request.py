@@ -154,7 +154,7 @@ class Request(WebRequest):
     is_disconnected: bool = False
     """True if the connection was lost before the response was complete."""
 
-    on_abandoned: Callable[[], None] | None = None
+    on_abandoned: Callable[[Request], None] | None = None
     """Called if the client closes or half-closes its connection before the response begins."""
 
     received_bytes = 0

@@ -38,13 +38,15 @@ class Waiter:
     def leave(self):
         if not self.finished:
             self.is_disconnected = True
-            self.on_abandoned()
+            self.on_abandoned(self)
 
     def header(self, name):
         return None
 
     def respond_with_error(self, error, status):
         assert status == 503
+        if self.is_disconnected:
+            return
         self.finished = True
         self.server.waits_of_refused.append(self.server.clock.now - self.queued_at)
         self.server.after_response()

@@ -12,6 +12,7 @@ from dynamo.features.audit.requests import is_audit_worthy
 from dynamo.http.admission_queue import DIRECT_MAX, AdmissionQueue
 from dynamo.http.connections import ConnectionTracker
 from dynamo.http.errors import HttpResponse
+from dynamo.http.listening import BACKLOG
 from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.send_turns import TURN_BYTES, TURNS_PER_ITERATION
 from dynamo.http.site import ApiRoutes, site
@@ -229,6 +230,30 @@ def test_clients_that_give_up_start_refusals_for_their_key_alone(leave):
     node.clock.pump([0.1, 0.1])
     assert set(statuses_of(crowd[30:])) == {503}
     assert not statuses_of(light)
+
+
+@pytest.mark.parametrize("leave", [Client.half_close, Client.vanish])
+def test_an_overload_is_seen_while_clients_give_up_faster_than_requests_start(leave):
+    node = Node()
+    node.make_busy()
+    node.queue.limit.count_free_slots = lambda now: 0
+    waves = []
+    for step in range(8):  # Each reactor iteration takes 0.6 s, and clients wait for 3 s.
+        waves.append([node.send("busy.right", "/slow") for _ in range(10)])
+        for client in waves[step - 5] if 5 <= step <= 6 else ():
+            leave(client)
+        node.clock.advance(0.6)
+    assert statuses_of(waves[5]) == [503] * 10
+
+
+def test_a_backlog_is_refused_faster_than_new_connections_arrive():
+    node = Node()
+    node.make_busy()
+    node.queue.limit.count_free_slots = lambda now: 0
+    crowd = [node.send("busy.right", "/slow") for _ in range(BACKLOG)]
+    node.clock.rightNow += QUEUE_S + 1
+    node.iterate()
+    assert statuses_of(crowd) == [503] * BACKLOG
 
 
 def count_turns(clients):
