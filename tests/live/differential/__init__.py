@@ -14,6 +14,7 @@ required packages must not differ at all. docs/internals/testing.md says how to 
     requests, commands, settings, policies, logins, file_commands, packages   run the cases
     jobs              seeded trees and jobs for cp, mv and rm
     restores          seeded histories of files, restored into versioned buckets in use
+    metrics           the names, types and labels at /metrics
     response_fields   the JSON fields that each route declares
     table_headings    the columns of each table that the command prints
     client_programs   programs for the Python client of each build

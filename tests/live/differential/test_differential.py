@@ -16,6 +16,7 @@ from tests.live.differential.commands import run_commands
 from tests.live.differential.file_commands import run_file_commands
 from tests.live.differential.jobs import run_jobs
 from tests.live.differential.logins import run_claims, run_tokens
+from tests.live.differential.metrics import read_metrics
 from tests.live.differential.node import SEED, Node
 from tests.live.differential.outcomes import (
     AT_LIMIT,
@@ -110,6 +111,12 @@ async def test_commands_keep_their_effect(baseline, builds, tmp_path_factory):
     check("commands", outcomes)
 
 
+@each_baseline
+@pytest_twisted.ensureDeferred
+async def test_metrics_keep_their_names_and_labels(baseline, builds, tmp_path_factory):
+    check("metrics", await run_on_nodes(read_metrics, baseline, builds, tmp_path_factory))
+
+
 def run_programs(code, urls, home):
     script = Path(__file__).with_name("client_programs.py")
     results = json.loads(run_python(code, str(script), *urls, XDG_CONFIG_HOME=str(home)))
@@ -185,7 +192,7 @@ def test_the_corrections_are_those_of_the_last_release():
 
 
 def test_each_exception_names_a_compared_release_and_a_wrong_result():
-    kinds = {"requests", "commands", "programs", "settings", "packages", *GENERATORS}
+    kinds = {"requests", "commands", "programs", "settings", "packages", "metrics", *GENERATORS}
     assert EXCEPTIONS.keys() <= kinds
     for each in (each for listed in EXCEPTIONS.values() for each in listed):
         assert each.keys() == {"releases", "wrong_result", "cases", "changes"}
