@@ -61,10 +61,10 @@ function segment(name) {
   throw new ApiError(400, "unreachable_name", text);
 }
 
-/** Return the response whatever its status. Throw only on a network error. */
+/** Return the node's response, never a cached one, whatever its status. Throw only on a network error. */
 export async function ask(method, path, {body, headers, signal} = {}) {
   try {
-    return await fetch(path, {method, body, headers: authorized(path, headers), signal});
+    return await fetch(path, {method, body, headers: authorized(path, headers), signal, cache: "no-store"});
   } catch (error) {
     if (error.name === "AbortError") throw error;
     throw new ApiError(0, "no_answer", "The node is not responding.");

@@ -9,8 +9,12 @@ let dialogs = 0;
  * `act(fields)` gets the values of the form when its button is pressed. The dialog closes when `act`
  * has ended, or shows the message of its error. With `staysOpen` it shows an empty form again instead.
  * `isReady(fields)` says if the button may be pressed. `closed()` is called when the dialog has closed.
+ * The result's `update(options)` replaces the texts and functions. Fields that the user has edited keep their values.
  */
-export function openDialog({title, content, button, act, closed, staysOpen = false, isReady = () => true, isDangerous = false, isWide = false}) {
+export function openDialog({closed, staysOpen = false, isWide = false, ...options}) {
+  let title, content, button, act, isReady, isDangerous;
+  const update = given => ({title, content, button, act, isReady = () => true, isDangerous = false} = given);
+  update(options);
   const dialog = document.createElement("dialog");
   const titleId = `dialog-${(dialogs += 1)}`;
   dialog.classList.toggle("wide", isWide);
@@ -65,7 +69,7 @@ export function openDialog({title, content, button, act, closed, staysOpen = fal
   draw();
   state.fields = Object.fromEntries(new FormData(dialog.firstElementChild));
   open();
-  return {draw, close: () => dialog.close(), isOpen: () => dialog.open};
+  return {draw, update, close: () => dialog.close(), isOpen: () => dialog.open};
 }
 
 /** Return a radio button with an explanation. `first` is the value that is chosen at the start. */

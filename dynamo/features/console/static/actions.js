@@ -1,0 +1,54 @@
+// What all buttons that change something have in common: they run once, on the present state.
+import {html} from "./vendor/lit-html.js";
+import {openDialog} from "./dialog.js";
+
+const CHANGED = "This has changed since you opened the dialog, so nothing was done. Check it, and confirm again.";
+
+/** @type {WeakSet<EventTarget>} The controls whose action has not ended. */
+const busy = new WeakSet();
+
+/**
+ * Return a listener that runs `action`, unless the same control is still running it. An error is shown in a dialog.
+ * @param {(event: Event) => unknown} action
+ * @returns {(event: Event) => Promise<void>}
+ */
+export const once = action => async event => {
+  const control = /** @type {EventTarget} */ (event.currentTarget);
+  // The second click of a double click may come after a quick action has ended.
+  if (busy.has(control) || (event instanceof MouseEvent && event.detail > 1)) return;
+  busy.add(control);
+  try {
+    await action(event);
+  } catch (error) {
+    const {message} = /** @type {Error} */ (error);
+    openDialog({title: "That failed", content: () => html`<p class="notice bad" role="alert">${message}</p>`});
+  } finally {
+    busy.delete(control);
+  }
+};
+
+/**
+ * Open a dialog for a change that depends on a state, which others may change too.
+ *
+ * The state is read when the dialog opens, and again before its `act` runs. If it differs, the dialog
+ * shows the new state and asks again. So `read` must return only what the change depends on, as JSON values.
+ * @template State
+ * @param {() => Promise<State>} read
+ * @param {(state: State) => Record<string, any>} describe Returns the options of `openDialog`.
+ */
+export async function openChange(read, describe) {
+  /** @param {State} seen */
+  const optionsFor = seen => {
+    const options = describe(seen);
+    /** @param {Record<string, string>} fields */
+    const act = async fields => {
+      const present = await read();
+      if (JSON.stringify(present) === JSON.stringify(seen)) return options.act(fields);
+      dialog.update(optionsFor(present));
+      throw new Error(CHANGED);
+    };
+    return {...options, act};
+  };
+  const dialog = openDialog(optionsFor(await read()));
+  return dialog;
+}
