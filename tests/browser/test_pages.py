@@ -177,7 +177,7 @@ def test_a_dialog_has_a_name_and_reports_its_error_even_after_it_was_closed(show
     page.js("window.fetch = () => new Promise((_, fail) => { window.waiting.push(fail); }), true")
     page.write("new")
     page.press("Enter")
-    page.wait("document.querySelector('dialog .main').disabled && window.waiting.length")
+    page.wait("document.querySelector('dialog .main[aria-disabled=true]') && window.waiting.length")
     page.press("Escape")
     page.wait("!document.querySelector('dialog[open]')")
     page.js("window.waiting.forEach(fail => fail(new TypeError())), true")

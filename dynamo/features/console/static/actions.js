@@ -8,20 +8,20 @@ const CHANGED = "This has changed since you opened the dialog, so nothing was do
 const busy = new WeakSet();
 
 /**
- * Return a listener that runs `action`, unless the same control is still running it. An error is shown in a dialog.
+ * Return a listener that runs `action`, unless the same control is still running it. An error is shown in a dialog,
+ * unless it has no message, as when the user has declined. `repeats.js` drops the second click of a double click.
  * @param {(event: Event) => unknown} action
  * @returns {(event: Event) => Promise<void>}
  */
 export const once = action => async event => {
   const control = /** @type {EventTarget} */ (event.currentTarget);
-  // The second click of a double click may come after a quick action has ended.
-  if (busy.has(control) || (event instanceof MouseEvent && event.detail > 1)) return;
+  if (busy.has(control)) return event.preventDefault();
   busy.add(control);
   try {
     await action(event);
   } catch (error) {
     const {message} = /** @type {Error} */ (error);
-    openDialog({title: "That failed", content: () => html`<p class="notice bad" role="alert">${message}</p>`});
+    if (message) openDialog({title: "That failed", content: () => html`<p class="notice bad" role="alert">${message}</p>`});
   } finally {
     busy.delete(control);
   }
@@ -43,11 +43,16 @@ export async function openChange(read, describe) {
     /** @param {Record<string, string>} fields */
     const act = async fields => {
       const present = await read();
-      if (JSON.stringify(present) === JSON.stringify(seen)) return options.act(fields);
-      dialog.update(optionsFor(present));
-      throw new Error(CHANGED);
+      if (!dialog.isOpen()) return; // The user has canceled meanwhile.
+      if (JSON.stringify(present) !== JSON.stringify(seen)) {
+        dialog.update(optionsFor(present));
+        throw new Error(CHANGED);
+      }
+      await options.act(fields);
+      // The user's own change must not count as somebody else's. If this read fails, the next `act` notices.
+      if (options.staysOpen) dialog.update(optionsFor(await read().catch(() => seen)));
     };
-    return {...options, act};
+    return options.act ? {...options, act} : options;
   };
   const dialog = openDialog(optionsFor(await read()));
   return dialog;

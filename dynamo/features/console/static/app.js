@@ -9,6 +9,8 @@ import * as clusterPage from "./cluster_page.js";
 import {cluster, connect, onChange} from "./cluster_state.js";
 import {demoBar} from "./demo_bar.js";
 import {drawWith, redraw} from "./drawing.js";
+import {watchFocus} from "./focus.js";
+import {dropRepeats} from "./repeats.js";
 import {lostNode, seenBy} from "./serving_node.js";
 import {searchField} from "./search_field.js";
 import {managesCluster, openSession, seesCluster, session} from "./session.js";
@@ -117,6 +119,8 @@ function header(here) {
   </header>`;
 }
 
+dropRepeats();
+watchFocus();
 drawWith(draw);
 addEventListener("hashchange", redraw);
 onChange(redraw);

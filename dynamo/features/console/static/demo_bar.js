@@ -1,13 +1,13 @@
 // The demo's fault injection bar. It is never shown on a real cluster.
 import {html, nothing} from "./vendor/lit-html.js";
+import {once} from "./actions.js";
 import {redraw} from "./drawing.js";
 import {get, post} from "./api.js";
-import {count, names} from "./format.js";
+import {count} from "./format.js";
 import {menu} from "./menu.js";
 
 const ASK_MS = 1000;
 let demo = null;
-let failed = "";
 
 /** Return the bar, or nothing if this is no demo. */
 export function demoBar() {
@@ -21,8 +21,7 @@ export function demoBar() {
     ${frozen.map(node => button("thaw", node, `Thaw ${node.name}`))}
     ${choice("kill", "Kill a node", running)}${choice("freeze", "Freeze", running)}
     ${choice("flip", "Flip bytes on a disk", running)}
-    ${demo.can_add ? html`<button @click=${() => act("add", {})}>Add a node</button>` : nothing}
-    ${failed ? html`<p class="bad" role="alert">${failed}</p>` : nothing}
+    ${demo.can_add ? html`<button @click=${act("add", {})}>Add a node</button>` : nothing}
   </section>`;
 }
 
@@ -30,21 +29,13 @@ function load({per_second: rate, failed: lost}) {
   return `${count(Math.round(rate))} files are written and read each second, ${count(lost)} failed.`;
 }
 
-const button = (verb, node, text) => html`<button class="main" @click=${() => act(verb, {name: node.name})}>${text}</button>`;
+const button = (verb, node, text) => html`<button class="main" @click=${act(verb, {name: node.name})}>${text}</button>`;
 
 const choice = (verb, label, nodes) => (nodes.length
-  ? menu(label, nodes.map(node => html`<button @click=${() => act(verb, {name: node.name})}>${node.name}</button>`))
+  ? menu(label, nodes.map(node => html`<button @click=${act(verb, {name: node.name})}>${node.name}</button>`))
   : nothing);
 
-async function act(verb, told) {
-  try {
-    await post(`demo/${verb}`, told);
-    failed = "";
-  } catch (error) {
-    failed = error.message;
-  }
-  ask();
-}
+const act = (verb, told) => once(() => post(`demo/${verb}`, told).finally(ask));
 
 async function ask() {
   demo = await get("demo/state").catch(error => (error.status === 404 ? null : demo));

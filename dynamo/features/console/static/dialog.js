@@ -1,7 +1,18 @@
 // Modal forms, built on the native dialog element, which handles focus and Escape.
 import {html, nothing, render} from "./vendor/lit-html.js";
+import {keepFocus} from "./focus.js";
+
+export {keepFocus};
 
 let dialogs = 0;
+/** What each dialog showed when it opened. */
+const firstViews = new WeakMap();
+
+const viewOf = dialog => JSON.stringify([dialog.textContent, ...[...dialog.querySelectorAll("input, textarea")].map(field => field.value)]);
+
+/** Return true if an equal dialog awaits the user, as after two clicks on a button that first sends a request. */
+const hasTwin = dialog => [...document.querySelectorAll("dialog[open]:not(:has(.buttons [aria-disabled=true]))")]
+  .some(other => firstViews.get(other) === firstViews.get(dialog));
 
 /**
  * Open a dialog. `content(state)` returns what is in it, and is called again after each input.
@@ -10,6 +21,7 @@ let dialogs = 0;
  * has ended, or shows the message of its error. With `staysOpen` it shows an empty form again instead.
  * `isReady(fields)` says if the button may be pressed. `closed()` is called when the dialog has closed.
  * The result's `update(options)` replaces the texts and functions. Fields that the user has edited keep their values.
+ * A dialog that equals an open one is not shown, and counts as closed.
  */
 export function openDialog({closed, staysOpen = false, isWide = false, ...options}) {
   let title, content, button, act, isReady, isDangerous;
@@ -21,13 +33,14 @@ export function openDialog({closed, staysOpen = false, isWide = false, ...option
   dialog.setAttribute("aria-labelledby", titleId);
   const state = {fields: {}, error: "", isBusy: false};
   const draw = () => render(template(), dialog);
-  const input = event => {
-    state.fields = Object.fromEntries(new FormData(event.currentTarget));
+  const readFields = () => (state.fields = Object.fromEntries(new FormData(dialog.firstElementChild)));
+  const input = () => {
+    readFields();
     draw();
   };
   const submit = async event => {
     event.preventDefault();
-    state.fields = Object.fromEntries(new FormData(event.currentTarget));
+    readFields();
     if (!act || state.isBusy || !isReady(state.fields)) return;
     Object.assign(state, {error: "", isBusy: true});
     draw();
@@ -40,6 +53,7 @@ export function openDialog({closed, staysOpen = false, isWide = false, ...option
     } catch (error) {
       Object.assign(state, {error: error.message, isBusy: false});
       draw();
+      input(); // An update may have changed the fields.
       if (!dialog.open && state.error) open(); // The user closed the dialog and would miss the error.
       dialog.querySelector(".buttons").scrollIntoView({block: "nearest"}); // A long form would hide it.
     }
@@ -52,7 +66,7 @@ export function openDialog({closed, staysOpen = false, isWide = false, ...option
       <button type="button" @click=${() => dialog.close()}>${button && !staysOpen ? "Cancel" : "Close"}</button>
       ${button
         ? html`<button class=${isDangerous ? "danger" : "main"}
-            ?disabled=${state.isBusy || !isReady(state.fields)}>${button}</button>`
+            aria-disabled=${state.isBusy} ?disabled=${!isReady(state.fields)}>${button}</button>`
         : nothing}
     </div>
   </form>`;
@@ -67,8 +81,10 @@ export function openDialog({closed, staysOpen = false, isWide = false, ...option
     keepFocus();
   });
   draw();
-  state.fields = Object.fromEntries(new FormData(dialog.firstElementChild));
-  open();
+  readFields();
+  firstViews.set(dialog, viewOf(dialog));
+  if (hasTwin(dialog)) queueMicrotask(() => closed?.());
+  else open();
   return {draw, update, close: () => dialog.close(), isOpen: () => dialog.open};
 }
 
@@ -76,12 +92,3 @@ export function openDialog({closed, staysOpen = false, isWide = false, ...option
 export const choice = (name, value, first, text, more) => html`<label class="choice">
   <input type="radio" name=${name} value=${value} ?checked=${value === first} ?autofocus=${value === first}>
   <span><b>${text}</b><span class="dim">${more}</span></span></label>`;
-
-/** Focus the page heading if the next render removes the focused element. */
-export function keepFocus(next = () => document.querySelector("main h1")) {
-  // The first frame may precede the render; the second always follows it.
-  requestAnimationFrame(() => requestAnimationFrame(() => {
-    const focused = document.activeElement;
-    if (focused === document.body || !focused.checkVisibility()) (next() ?? document.querySelector("main h1"))?.focus();
-  }));
-}
