@@ -45,7 +45,7 @@ unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run test test-clients test-long explore check lint types unit offline live lowest pictures quick sim mutants mutations bench soak clean constraints fuzz package docs
-.PHONY: archives venv reference release test-recipes test-deploy test-containers test-changed test-release test-repetitions test-upgrades census costs imports style
+.PHONY: archives venv reference release test-recipes test-deploy test-containers test-changed test-release test-repetitions test-upgrades census costs imports style eslint tsc
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -71,7 +71,7 @@ check: lint types ## linters and types
 lint: $(STAMP)
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
-	@$(MAKE) --no-print-directory --jobs=2 imports style
+	@$(MAKE) --no-print-directory --jobs=2 imports style eslint
 
 imports: $(STAMP)
 	$(BIN)/lint-imports --no-cache
@@ -79,8 +79,12 @@ imports: $(STAMP)
 style: $(STAMP)
 	$(BIN)/python -m tests.support.style
 
+# These check the console's JavaScript.
+eslint tsc: $(STAMP)
+	$(BIN)/python -m tools.javascript $@
+
 # Several workers would need half as much processor time again.
-types: $(STAMP)
+types: $(STAMP) tsc
 	nice $(BIN)/mypy
 
 unit: offline live

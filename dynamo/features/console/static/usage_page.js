@@ -55,7 +55,7 @@ async function poll(signal) {
       error = "";
     } catch (failure) {
       if (signal.aborted) return;
-      error = failure.message;
+      error = /** @type {Error} */ (failure).message;
     }
     redraw();
     await new Promise(done => setTimeout(done, REFRESH_MS));
@@ -63,6 +63,7 @@ async function poll(signal) {
 }
 
 export function show() {
+  /** @param {{target: {value: Measure}}} event */
   const choose = event => {
     measure = event.target.value;
     redraw();
@@ -93,9 +94,10 @@ function report(usage) {
 function card(heading, column, rows, usage) {
   const period = duration(usage.seconds);
   // Colors follow the names, so that a line keeps its color when the order changes.
-  const charted = rows.filter(row => row.history).sort((a, b) => (a.key ?? a.bucket).localeCompare(b.key ?? b.bucket));
+  const charted = rows.filter(row => row.history).sort((a, b) => idOf(a).localeCompare(idOf(b)));
   const sorted = rows.toSorted((a, b) => b[measure] - a[measure]);
   const fields = /** @type {Measure[]} */ (Object.keys(MEASURES));
+  /** @param {Row} row */
   const line = row => html`<tr><th scope="row"><i class=${`series-${charted.indexOf(row) + 1}`}></i>${label(row)}</th>
     ${fields.map(field => html`<td class="number">${format(field, row[field])}</td>`)}</tr>`;
   return html`<section class="card" aria-label=${heading}>
@@ -108,10 +110,14 @@ function card(heading, column, rows, usage) {
 }
 
 /** @param {Row} row */
-function label({key, name, bucket}) {
-  const special = key ? KEY_TITLES.get(key) : BUCKET_TITLES.get(bucket);
+const idOf = row => row.key ?? row.bucket ?? "";
+
+/** @param {Row} row */
+function label(row) {
+  const {key, name} = row;
+  const special = (key ? KEY_TITLES : BUCKET_TITLES).get(idOf(row));
   if (special) return html`<span class="dim">${special}</span>`;
-  return name && name !== key ? html`<bdi>${name}</bdi> <bdi class="dim">${key}</bdi>` : html`<bdi>${key ?? bucket}</bdi>`;
+  return name && name !== key ? html`<bdi>${name}</bdi> <bdi class="dim">${key}</bdi>` : html`<bdi>${idOf(row)}</bdi>`;
 }
 
 /**
@@ -126,8 +132,9 @@ const format = (field, value) => (field.endsWith("_bytes") ? size(value) : count
  * @param {Usage} usage
  */
 function chart(rows, {seconds, step_seconds}) {
-  const series = rows.map(row => row.history.map(counts => counts[measure]));
+  const series = rows.map(({history = []}) => history.map(counts => counts[measure]));
   const highest = Math.max(...series.flat(), 0);
+  /** @param {number[]} values */
   const path = values => `M${values.map((value, index) =>
     `${(index * WIDTH / (values.length - 1)).toFixed(1)} ${(HEIGHT - 1 - value / (highest || 1) * (HEIGHT - 2)).toFixed(1)}`).join("L")}`;
   const peak = format(measure, Math.round(highest / step_seconds * 10) / 10);
