@@ -22,6 +22,7 @@ const hasTwin = dialog => [...document.querySelectorAll("dialog[open]:not(:has(.
  * `isReady(fields)` says if the button may be pressed. `closed()` is called when the dialog has closed.
  * The result's `update(options)` replaces the texts and functions. Fields that the user has edited keep their values.
  * A dialog that equals an open one is not shown, and counts as closed.
+ * @param {Record<string, any>} options
  */
 export function openDialog({closed, staysOpen = false, isWide = false, ...options}) {
   let title, content, button, act, isReady, isDangerous;
