@@ -114,6 +114,8 @@ def describe_tolerance(tolerance: Json, *, has_down_nodes: bool = False) -> str:
         line += f"Data survives the loss of {format_count(figures['durability'], noun)}."
     elif figures["durability"] == 0:
         line += f"Data may not survive the loss of {one_node}."
+    elif tolerance.get("unverified"):
+        line += "Redundancy is not verified yet."
     else:
         line += "Some data is missing or not verified."
     return " ".join((line, *_describe_shared_disks(tolerance)))

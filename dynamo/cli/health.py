@@ -327,4 +327,6 @@ def describe_ring_change(change: Json) -> str:
         text += f", about {render_duration(seconds_left)}"
     if reason := change.get("restart_reason"):
         text += f". The verification started over, because {reason}"
+    if paused := change.get("paused"):
+        text += f". The transfer is paused on {render_names(paused)}. See `dynamo doctor`"
     return text + "."

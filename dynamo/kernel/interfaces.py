@@ -77,6 +77,8 @@ class RingChangeStatus:
     transfers: tuple[Moving, ...] = ()
     partitions_left: int = 0
     """Partitions not yet fully transferred to their new owners."""
+    partitions_total: int = 0
+    """The same when the change began. 0 once all members are ready."""
     bytes: int = 0
     """Bytes copied for this change so far."""
     seconds_left: float | None = None
@@ -90,6 +92,8 @@ class RingChangeStatus:
     """A number that changes while any member makes progress."""
     paused: tuple[str, ...] = ()
     """The hosts whose incoming transfers wait for space, with or without a ring change."""
+    paused_by_operator: tuple[str, ...] = ()
+    """The hosts that hold up the change because their transfer task is paused."""
 
 
 DISTANT_S = 0.01

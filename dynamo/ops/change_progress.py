@@ -2,10 +2,12 @@
 
 from collections.abc import Mapping
 
+import attrs
+
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import hosts_of, members_by_host
 from dynamo.kernel.interfaces import RingChangeStatus
-from dynamo.kernel.ring.layout.data_requirements import TransferReport
+from dynamo.kernel.ring.layout.data_requirements import TASK_PAUSED_MESSAGE, TransferReport
 
 
 def change_progress(kernel: Kernel) -> RingChangeStatus:
@@ -14,7 +16,25 @@ def change_progress(kernel: Kernel) -> RingChangeStatus:
     peer_reports = {
         info.name: info.moved for info in view.peers.hello_responses() if view.is_healthy(info.name)
     }
-    return merge_transfer_reports({view.name: kernel.background.transfer_report(), **peer_reports})
+    reports = {view.name: kernel.background.transfer_report(), **peer_reports}
+    status = merge_transfer_reports(reports)
+    transfer = kernel.background.transfer
+    gains = transfer.count_gains()
+    paused_members = [
+        name
+        for name, report in sorted(reports.items())
+        if TASK_PAUSED_MESSAGE in report.why and not transfer.is_member_ready(name)
+    ]
+    return attrs.evolve(
+        status,
+        partitions_left=sum(
+            transfer.count_partitions_left(name, reports.get(name, TransferReport()).progress)
+            for name in gains
+        ),
+        partitions_total=sum(gains.values()),
+        seconds_left=None if paused_members else status.seconds_left,
+        paused_by_operator=tuple(hosts_of(paused_members)),
+    )
 
 
 def merge_transfer_reports(reports: Mapping[str, TransferReport]) -> RingChangeStatus:
@@ -30,7 +50,6 @@ def merge_transfer_reports(reports: Mapping[str, TransferReport]) -> RingChangeS
             max((reports[name].why for name in names), key=len) for names in blocked_hosts.values()
         ),
         transfers=tuple(move for report in all_reports for move in report.moves),
-        partitions_left=sum(progress.partitions_left for progress in progresses),
         bytes=sum(progress.bytes for progress in progresses),
         seconds_left=max((seconds for seconds in estimates if seconds is not None), default=None),
         records_verified=sum(drain.records_verified for drain in drains),

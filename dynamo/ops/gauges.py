@@ -107,7 +107,9 @@ def _transfer_gauges(tasks: BackgroundTasks) -> Iterable[Gauge]:
     transfer_state = transfer.puller.state
     partitions_left = recovery_state.partitions_left if disk_recovery.node_state.is_refilling else 0
     yield Gauge("refill_partitions_left", {(): partitions_left})
-    yield Gauge("transfer_partitions_left", {(): transfer_state.partitions_left})
+    progress = transfer.copy_progress(transfer.puller.clock.seconds())
+    partitions_left = transfer.count_partitions_left(transfer.puller.context.view.name, progress)
+    yield Gauge("transfer_partitions_left", {(): partitions_left})
     yield Gauge("transfer_bytes", {(): recovery_state.bytes + transfer_state.bytes}, counter=True)
     yield Gauge("transfer_keys", {(): recovery_state.keys + transfer_state.keys}, counter=True)
     yield Gauge("transfer_hints_passed", {(): transfer.hint_transfer.hints_sent}, counter=True)

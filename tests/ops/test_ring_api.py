@@ -530,6 +530,8 @@ def test_the_status_of_a_change_has_its_members_delays_and_transfers() -> None:
         records_verified=70,
         records_left=30,
         restart_reason="a has restarted",
+        partitions_total=20,
+        paused_by_operator=("f",),
     )
     told = msgspec.json.decode(msgspec.json.encode(change_json(view, changer, underway)))
     assert told == {
@@ -556,6 +558,8 @@ def test_the_status_of_a_change_has_its_members_delays_and_transfers() -> None:
         "records_verified": 70,
         "records_left": 30,
         "restart_reason": "a has restarted",
+        "partitions_total": 20,
+        "paused": ["f"],
     }
     view.layout = Layout(9, 1, new, old, False)
     told = change_json(view, Changer(), RingChangeStatus())

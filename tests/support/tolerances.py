@@ -19,6 +19,10 @@ TOLERANCE_TEXTS = [
         "Some requests already fail. Some data is missing or not verified.",
     ),
     (
+        _figures(-1, 0, unverified=True),
+        "Requests may fail if a node stops. Redundancy is not verified yet.",
+    ),
+    (
         _figures(1, 1, s3_availability=0),
         "1 node may stop without failing requests, or none with S3 clients. "
         "Data survives the loss of 1 node.",

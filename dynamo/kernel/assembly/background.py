@@ -39,7 +39,7 @@ from dynamo.kernel.repair.scrub import Scrubber
 from dynamo.kernel.repair.scrub_schedule import ScrubSchedule
 from dynamo.kernel.repair.stale_purges import StalePurgeGuard
 from dynamo.kernel.repair.tombstone_collector import TombstoneCollector, TombstoneKeeper
-from dynamo.kernel.ring.layout.data_requirements import TransferReport
+from dynamo.kernel.ring.layout.data_requirements import TASK_PAUSED_MESSAGE, TransferReport
 from dynamo.kernel.ring.recovery import PartitionPullTracker
 from dynamo.kernel.settings import Settings
 from dynamo.kernel.wire.control_messages import TombstoneCandidates
@@ -200,7 +200,7 @@ class BackgroundTasks:
         ]
         if self._cluster.view.layout.stage == "coming" and (paused_tasks := self.runner.paused):
             if transfer.name in paused_tasks:  # Its last reason may be out of date.
-                reasons = [f"The task {transfer.name} is paused. {RESUME}"]
+                reasons = [f"{TASK_PAUSED_MESSAGE} {RESUME}"]
             elif reasons:
                 reasons.append(
                     f"It may need a task that is paused: {', '.join(paused_tasks)}. {RESUME}"

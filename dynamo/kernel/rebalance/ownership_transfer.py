@@ -11,7 +11,7 @@ member comes up with an older layout, since that member may have written to the 
 A drain also starts over if a pending owner may have lost its copies (`owner_restarts`).
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 import attrs
 
@@ -31,6 +31,7 @@ from dynamo.kernel.ring.layout.data_requirements import (
     DrainProgress,
     Moving,
     PullRequirements,
+    count_gains,
     pull_requirements,
     shrunk_partitions,
 )
@@ -103,6 +104,9 @@ class OwnershipTransfer(Task):
 
     _idle_inputs: object = None
     """The inputs of the last idle step. Steps are skipped until they change."""
+
+    _gains: tuple[object, Mapping[str, int]] = (None, {})
+    """The inputs and the last result of `count_gains`."""
 
     _wait_reason: str = ""
     _log_at: float = NEVER
@@ -213,8 +217,39 @@ class OwnershipTransfer(Task):
         )
 
     def copy_progress(self, now: float) -> Progress | None:
-        """Return the transfer's progress, or None if this node gains no partition."""
-        return self.puller.state.progress(now) if self._requirements.pairs else None
+        """Return the transfer's progress, or None if no pulls are planned for the present layout."""
+        state = self.puller.state
+        is_current = self._layout == self.puller.context.view.layout
+        is_planned = is_current and self._requirements.pairs and state.is_planned
+        return state.progress(now) if is_planned else None
+
+    def count_gains(self) -> Mapping[str, int]:
+        """Return how many partitions each member must pull in the present stage, all told."""
+        view = self.puller.context.view
+        if view.layout.stage != "coming" or view.second_ring is None:
+            return {}
+        copy_counts = self.puller.context.copy_counts()
+        inputs = (view.layout.order, copy_counts)
+        if self._gains[0] != inputs:
+            self._gains = (inputs, count_gains(view.ring, view.second_ring, copy_counts))
+        return self._gains[1]
+
+    def is_member_ready(self, name: str) -> bool:
+        return self.layouts.synced_layout(name) >= self.puller.context.view.layout.version
+
+    def count_partitions_left(self, name: str, progress: Progress | None) -> int:
+        """Return how many partitions a member has yet to pull, given its `copy_progress`.
+
+        A member that is paused, down or still planning reports none. It has all ahead of it, unless
+        the change goes on without it.
+        """
+        if progress is not None:
+            return progress.partitions_left
+        gain = self.count_gains().get(name, 0)
+        if not gain or self.is_member_ready(name):
+            return 0
+        is_needed = self.layouts.is_awaited(name) or name in self.layouts.missing_members()
+        return gain if is_needed else 0
 
     def drain_progress(self) -> DrainProgress | None:
         """Return the progress of the drain, or None if it has not begun."""

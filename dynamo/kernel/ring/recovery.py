@@ -185,6 +185,11 @@ class PartitionPullTracker:
         )
 
     @property
+    def is_planned(self) -> bool:
+        """Return True if `expect` was called since the last restart."""
+        return self._incomplete is not None
+
+    @property
     def is_done(self) -> bool:
         """Return True if all expected pairs are complete. False if `expect` was not called yet."""
         return self._incomplete is not None and not self._incomplete

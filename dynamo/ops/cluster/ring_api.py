@@ -163,6 +163,12 @@ class RingChangeJson(msgspec.Struct):
     restart_reason: str
     """Why the verification has last started over. Empty if it has not."""
 
+    partitions_total: int
+    """The partitions to copy, with those that are done. 0 in the stage `going`."""
+
+    paused: list[str]
+    """Nodes that block the change because their task `transfer` is paused."""
+
 
 class _MoveJson(msgspec.Struct, rename={"source": "from", "target": "to"}):
     partition: int
@@ -501,6 +507,8 @@ def change_json(
         records_verified=progress.records_verified,
         records_left=progress.records_left,
         restart_reason=progress.restart_reason,
+        partitions_total=progress.partitions_total,
+        paused=list(progress.paused_by_operator),
     )
 
 

@@ -80,6 +80,9 @@ class ClusterStatePublisher:
             content: dict[str, object] = {"version": self.view.ring.version, "stage": layout.stage}
             if layout.evicted:
                 content["evicted"] = [member.name for member in layout.evicted]
+            has_left = self.view.layout_host.left_ring.called
+            if has_left and not layout.members_of(host_of(self.view.name)):
+                content["left"] = self.view.readiness.stop_reason
             self.log.set_state("ring", "", encode(content))
 
     def _publish_members(self) -> bool:

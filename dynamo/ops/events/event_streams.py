@@ -16,6 +16,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from dynamo.errors import AccessDenied, NotReady, Unavailable
 from dynamo.http.request import Request
+from dynamo.log import make_logger
 from dynamo.ops.events.event_log import Event, EventLog
 from dynamo.runtime.repeater import Repeater
 
@@ -44,6 +45,8 @@ HEADERS = [
     (b"Cache-Control", b"no-store"),
     (b"X-Accel-Buffering", b"no"),  # Otherwise nginx holds events back until it has 4 kB.
 ]
+
+log = make_logger()
 
 
 class TooManyStreams(Unavailable):
@@ -123,9 +126,15 @@ class EventStreamServer:
             self._streams.remove(stream)
 
     def stop(self) -> None:
-        """Close all streams and reject new ones."""
+        """Send the last state, close all streams and reject new ones."""
         self._stopped = True
         self._ticks.stop()
+        if self._streams:
+            try:
+                self._poll_now()
+                self._send_pending()
+            except Exception:  # The node must still stop.
+                log.failure("Sending the last events failed")
         for stream in list(self._streams):
             stream.ended.callback(None)
 

@@ -83,7 +83,8 @@ class EventsApi:
         - `members`: the members that have changed, as in `/v1/cluster`
         - `problems`: the response of `/v1/problems`
         - `health`: the response of `/v1/cluster/health`
-        - `ring`: the ring version and the stage of its change. Reload `/v1/ring`
+        - `ring`: the ring version and the stage of its change. Reload `/v1/ring`. A node that
+          has left the cluster says so in `left`, and then stops
         - `traffic`: client request statistics for the whole cluster
         - `happened`: a human-readable notice
         - `reset`: events were dropped. Reload all state

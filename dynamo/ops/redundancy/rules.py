@@ -63,7 +63,14 @@ def count_tolerated_failures(survey: Survey, *, serves_s3: bool = False) -> Fail
         *count(survey.durability, survey.availability),
         shared_disks=survey.availability.domains.shared or UNSET,
         separately=ToleratedFailures(*count(survey.spare_hosts, separate)) if separate else UNSET,
+        unverified=_is_only_unverified(survey) or UNSET,
     )
+
+
+def _is_only_unverified(survey: Survey) -> bool:
+    if survey.durability >= 0 or not (survey.unverified or survey.outdated):
+        return False
+    return not (survey.dataless_partition_count or any(_loss_problems(survey)))
 
 
 def count_spare_nodes(survey: Survey, availability: ClusterAvailability) -> int:

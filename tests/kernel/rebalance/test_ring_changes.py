@@ -318,7 +318,6 @@ def test_the_progress_is_the_sum_over_all_members() -> None:
     assert merge_transfer_reports({"n1": mine, **others}) == RingChangeStatus(
         waits_for=("n3 is not there.", "Another process of the host waits too."),
         transfers=(moving("n2", "n1"), moving("n1", "n3")),
-        partitions_left=18,
         bytes=1500,
         seconds_left=90.0,
     )

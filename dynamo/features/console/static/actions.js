@@ -2,7 +2,7 @@
 import {html} from "./vendor/lit-html.js";
 import {openDialog} from "./dialog.js";
 
-const CHANGED = "This has changed since you opened the dialog, so nothing was done. Check it, and confirm again.";
+export const CHANGED = "This has changed since you opened the dialog, so nothing was done. Check it, and confirm again.";
 
 /** @type {WeakSet<EventTarget>} The controls whose action has not ended. */
 const busy = new WeakSet();

@@ -1,6 +1,6 @@
 // The Activity page: cluster events by day, optionally filtered by node.
 import {html, nothing} from "./vendor/lit-html.js";
-import {cluster} from "./cluster_state.js";
+import {cluster, memberNamed} from "./cluster_state.js";
 import {redraw} from "./drawing.js";
 import {eventList} from "./event_list.js";
 import {byName} from "./ring_shapes.js";
@@ -21,7 +21,9 @@ export function show() {
 const clock = iso => new Date(iso).toLocaleTimeString("en-GB");
 
 function filter() {
-  const names = [...new Set(cluster.happened.map(event => event.node))].sort(byName);
+  // The subject of a problem may also be a bucket or an address.
+  const subjects = cluster.happened.filter(event => !event.kind.startsWith("problem_") || memberNamed(event.node)).map(event => event.node);
+  const names = [...new Set(subjects)].sort(byName);
   const chosen = event => {
     node = event.target.value;
     redraw();

@@ -11,7 +11,7 @@ import {demoBar} from "./demo_bar.js";
 import {drawWith, redraw} from "./drawing.js";
 import {watchFocus} from "./focus.js";
 import {dropRepeats} from "./repeats.js";
-import {lostNode, seenBy} from "./serving_node.js";
+import {departure, hasDeparted, lostNode, seenBy} from "./serving_node.js";
 import {searchField} from "./search_field.js";
 import {managesCluster, openSession, seesCluster, session} from "./session.js";
 import {isPublic, visitor} from "./user_menu.js";
@@ -86,7 +86,8 @@ function draw() {
     page.enter?.(path);
   }
   document.title = `${cluster.name ?? "dynamo"}: ${page?.title ?? ""}`;
-  render(html`${header(name)}${demoBar()}${lostNode()}<main id="main">${page?.show(path) ?? waitFor(name)}</main>`, document.body);
+  const content = hasDeparted() ? departure() : page?.show(path) ?? waitFor(name);
+  render(html`${header(name)}${demoBar()}${hasDeparted() ? nothing : lostNode()}<main id="main">${content}</main>`, document.body);
 }
 
 /** Render a placeholder for an unloaded page. Browsers do not retry a failed module import. */

@@ -63,7 +63,8 @@ export function show() {
   const textField = (name, label, hint) => html`<label>${label} <input name=${name} placeholder=${hint} autocomplete="off" autocapitalize="off" spellcheck="false"></label>`;
   const timeField = (name, label) => html`<label>${label} <input name=${name} type="datetime-local" max="9999-12-30T00:00"></label>`;
   const advice = filters.since > filters.until ? " “From” is later than “Until”. Swap them."
-    : /[^:/]\/.*[^/]$/.test(filters.file ?? "") ? " For a folder, end the path with a slash." : "";
+    : /[^:/]\/.*[^/]$/.test(filters.file ?? "") ? " For a folder, end the path with a slash."
+    : /^[^/]+$/.test(filters.file ?? "") ? ` A name without a slash means a bucket. For a file, enter its whole path, such as BUCKET/FOLDER/${filters.file}.` : "";
   return html`<div class="files audit"><div class="title"><h1 tabindex="-1">Audit log</h1></div>
     <form class="card" role="search" aria-label="Filters" @submit=${submit}>
       ${textField("file", "Bucket, folder or file", "photos/2026/")}${textField("key", "Key or person", "id, name or subject")}

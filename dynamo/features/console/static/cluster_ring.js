@@ -35,7 +35,7 @@ export function clusterRing() {
 
 /** Return the progress of a ring change, from 0 to 1. */
 export function movedShare() {
-  const total = countMoving(cluster.ring);
+  const total = cluster.change?.partitions_total || countMoving(cluster.ring);
   return total && cluster.change ? Math.max(0, 1 - cluster.change.partitions_left / total) : 0;
 }
 

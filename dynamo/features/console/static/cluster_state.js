@@ -29,6 +29,8 @@ export const cluster = {
   evicted: [],
   evictedMembers: [],
   change: null,
+  /** The nodes that have no space for the replicas that they are to receive. */
+  lackingSpace: [],
   problems: [],
   /** True while the reports of some nodes are awaited. */
   isChecking: false,
@@ -50,6 +52,8 @@ export const cluster = {
   outdated: false,
   /** The connection error, or "" while the node responds. */
   lost: "",
+  /** The node's last words if it has left the cluster, or "". */
+  farewell: "",
   /** The browser time of the node's last response, in milliseconds. */
   heard: 0,
   /** Milliseconds by which the node's clock is ahead of the browser's. */
@@ -169,6 +173,7 @@ const EVENTS = {
   members: takeMembers,
   health: takeProblems,
   ring(told) {
+    cluster.farewell = told.left ?? "";
     renewRing(told);
     if (told.stage === "steady") cluster.change = null;
     if (told.stage !== "steady" || told.evicted || cluster.evicted.length) readAll();
@@ -272,7 +277,7 @@ async function readAll() {
     const node = streamNode ?? told.node;
     const members = node === told.node ? told.members : told.members.map(asStreamed);
     Object.assign(cluster, {name: told.cluster, node, change: told.change, members});
-    Object.assign(cluster, {evicted: told.evicted ?? [], evictedMembers: told.evicted_members ?? []});
+    Object.assign(cluster, {evicted: told.evicted ?? [], evictedMembers: told.evicted_members ?? [], lackingSpace: told.paused_transfers ?? []});
     sortMembers();
     if (problems) takeProblems(problems);
     answered();

@@ -1,9 +1,10 @@
 // The headline of the Cluster page: the worst problem, what it means, and what to do.
 import {html, nothing} from "./vendor/lit-html.js";
+import {once} from "./actions.js";
+import {changeNotice, describeChange} from "./change_progress.js";
 import {cluster} from "./cluster_state.js";
-import {movedShare} from "./cluster_ring.js";
 import {withSigns} from "./file_names.js";
-import {count, duration, names, percent, size} from "./format.js";
+import {count, names} from "./format.js";
 import {askMember} from "./node_requests.js";
 import {planChange} from "./ring_change.js";
 import {managesCluster} from "./session.js";
@@ -20,23 +21,23 @@ const isQuota = found => found.code === "bucket_near_quota";
 export function headline() {
   if (cluster.lost) return nothing; // The state is unknown; `lostNode` shows the error.
   const found = problems();
-  const moving = change();
+  const moving = describeChange();
   // A quota is no state of the cluster, and a notice must not hide the progress of a ring change.
   const first = found.find(each => !isQuota(each));
   const worst = moving && first?.severity === "note" ? null : first;
   const others = found.filter(each => each !== worst);
-  const shown = worst ?? moving ?? well();
+  const shown = worst ?? (moving ? {...moving, severity: "note", quiet: true} : well());
   return html`<section class=${`headline is-${shown.severity}`} aria-label="State of the cluster" aria-live=${shown.quiet ? "off" : "polite"}>
     ${shown.severity in MARKS ? html`<svg class="state-mark" viewBox="0 0 20 20" aria-hidden="true"><path d=${MARKS[shown.severity]}></path></svg>` : nothing}
     <div>
       <h1>${withSigns(shown.says)}</h1>
-      <p>${withSigns(shown.means)} ${shown.do?.[0]?.text}</p>
+      <p>${shown.quiet ? html`All files stay readable and writable. ${shown.means}` : withSigns(shown.means)} ${shown.do?.[0]?.text}</p>
       ${tolerance()}
       ${found.filter(isQuota).map(each => html`<p><b class="warn">${withSigns(each.says)}</b></p>`)}
       ${more(worst, others)}
     </div>
     ${shown.action ?? nothing}
-  </section>`;
+  </section>${worst ? changeNotice() : nothing}`;
 }
 
 /** Render how many nodes may fail, in the words of `dynamo status`. `separately` is present if nodes share a disk. */
@@ -49,7 +50,7 @@ function tolerance() {
   const caveat = s3 < 0 ? ". S3 requests would already fail" : s3 < availability ? `, or ${s3 || "none"} with S3 clients` : "";
   const requests = availability < 0 ? "Some requests already fail"
     : availability ? `${nodes(availability)} may stop without failing requests${caveat}` : `Requests may fail if ${oneNode} stops${caveat}`;
-  const data = durability < 0 ? "Some data is missing or not verified"
+  const data = cluster.tolerance.unverified ? "Redundancy is not verified yet" : durability < 0 ? "Some data is missing or not verified"
     : durability ? `Data survives the loss of ${nodes(durability)}` : `Data may not survive the loss of ${oneNode}`;
   return html`<p class="tolerance">${requests}. ${data}.</p>${sharedDisks(cluster.tolerance)}`;
 }
@@ -90,7 +91,7 @@ function withAction(found) {
     return {...found, action: html`<button @click=${() => planChange("remove", found.about)}>Remove or replace…</button>`};
   }
   if (found.code === "task_paused" && (found.node ?? cluster.node) === cluster.node) {
-    const resume = () => askMember(cluster.node, "POST", `v1/background/${encodeURIComponent(found.about)}/resume`, {});
+    const resume = once(() => askMember(cluster.node, "POST", `v1/background/${encodeURIComponent(found.about)}/resume`, {}));
     return {...found, action: html`<button @click=${resume}>Resume it</button>`};
   }
   return found;
@@ -108,23 +109,6 @@ function more(worst, others) {
 
 const problem = found => html`<li><b>${withSigns(found.says)}</b> ${withSigns(found.means)}
   <ul>${found.do.map(way => html`<li>${way.text}${way.command ? html`<code>${way.command}</code>` : nothing}</li>`)}</ul></li>`;
-
-/** Return the headline for a ring change in progress, or null. */
-function change() {
-  if (!cluster.change) return null;
-  const {joining, leaving, regrouping = [], partitions_left: partitions, bytes, seconds_left: left} = cluster.change;
-  const who = joining.length ? `${names(joining, 3)} ${joining.length > 1 ? "are" : "is"} joining` : leaving.length ? `${names(leaving, 3)} ${leaving.length > 1 ? "are" : "is"} leaving`
-    : regrouping.length ? `Changing the number of processes on ${names(regrouping, 3)}` : "Rebalancing";
-  // The ring overview is per node, so it omits transfers between the processes of one node.
-  const done = joining.length || leaving.length || !regrouping.length ? percent(movedShare()) : `${count(partitions)} partitions to go`;
-  const time = left == null ? "" : `, about ${duration(left)} left`;
-  const stay = () => askMember(cluster.node, "POST", "v1/cluster/leave", {cancel: true});
-  return {
-    action: managesCluster() && leaving.includes(cluster.node) ? html`<button @click=${stay}>Keep ${cluster.node}</button>` : nothing,
-    quiet: true, severity: "note", says: `${who}: ${done}${time}.`,
-    means: `All files stay readable and writable. ${size(bytes)} moved.`,
-  };
-}
 
 function well() {
   if (!cluster.members.length || !cluster.partitions) return {severity: "none", says: "Loading…", means: ""};

@@ -1,5 +1,6 @@
 // The Node page: one node's disks, replicas, background tasks and events.
 import {html, nothing} from "./vendor/lit-html.js";
+import {changeNotice} from "./change_progress.js";
 import {cluster, memberNamed} from "./cluster_state.js";
 import {count, duration, percent, size, time, wait} from "./format.js";
 import {eventList} from "./event_list.js";
@@ -28,13 +29,15 @@ export function leave() {
 export function show([name]) {
   const member = memberNamed(name);
   if (!member) {
-    return html`<h1>${name}</h1><p>${cluster.members.length ? "There is no node with this name." : "Loading…"}
+    const end = cluster.happened.find(event => event.node === name && ["left", "removed"].includes(event.kind));
+    return html`<h1>${name}</h1><p>${cluster.members.length ? end?.text ?? "There is no node with this name." : "Loading…"}
       <a href="#/">All nodes</a></p>`;
   }
   const events = cluster.happened.filter(event => event.node === name).slice(0, HAPPENED);
   return html`<div class="title">
       <h1><i class=${`state ${kindOf(member)}`}></i>${name} <small class="dim">${wordsOf(member)}</small></h1>${changes(member)}
     </div>
+    ${changeNotice(name)}
     <section class="card tiles" aria-label="Numbers">${tiles(member)}</section>
     <div class="node-page">
       <section class="card" aria-labelledby="about-title"><h2 id="about-title">Details</h2>${facts(member)}</section>

@@ -1,5 +1,6 @@
 // The background tasks and anti-entropy status of the node that serves the page.
 import {html, nothing} from "./vendor/lit-html.js";
+import {once} from "./actions.js";
 import {cluster, now} from "./cluster_state.js";
 import {redraw} from "./drawing.js";
 import {count, duration, percent} from "./format.js";
@@ -32,7 +33,7 @@ const WORDS = {
 };
 const REPAIR_EVERY = 15;
 
-const told = {background: null, repair: null, error: "", unseen: ""};
+const told = {background: null, repair: null, unseen: ""};
 let asks = 0;
 
 /** Poll the tasks and, less often because the response is large, the repair status. */
@@ -67,16 +68,15 @@ export function backgroundWork() {
   return html`<section class="card" aria-labelledby="work-title">
     <div class="card-head"><h2 id="work-title">Background work</h2>
       <span class="dim">may use ${percent(admission.share)} of the time now</span></div>
-    ${told.error ? html`<p class="notice bad" role="alert">${told.error}</p>` : nothing}
     <table class="work"><thead><tr><th>Task</th><th>State</th><th class="number">Left</th>${managesCluster() ? html`<th><span class="unseen">Change</span></th>` : nothing}</tr></thead>
       <tbody>${inOrder(tasks).map(task)}</tbody></table>
   </section>`;
 }
 
-/** Sort tasks in the order of `WORDS`, paused tasks first. */
+/** Sort tasks in the order of `WORDS`. A row must not move when it is paused, or the next click would hit another task. */
 function inOrder(tasks) {
   const names = Object.keys(WORDS);
-  const rank = ({name, state}) => (state === "paused" ? 0 : names.length) + names.indexOf(name);
+  const rank = ({name}) => names.indexOf(name);
   return [...tasks].sort((a, b) => rank(a) - rank(b));
 }
 
@@ -86,14 +86,10 @@ function task({name, state, left, seconds_left: seconds}) {
   const label = paused ? "Resume" : "Pause";
   return html`<tr><th scope="row">${WORDS[name] ?? name}</th><td class=${paused ? "warn" : "dim"}>${state}</td>
     <td class="number dim">${left ? `${count(left)}${seconds ? `, ${duration(seconds)}` : ""}` : "–"}</td>
-    ${managesCluster() ? html`<td class="number"><button class=${paused ? "main" : "quiet"} aria-label=${`${label}: ${WORDS[name] ?? name}`} @click=${() => change(name, verb)}>${label}</button></td>` : nothing}</tr>`;
+    ${managesCluster() ? html`<td class="number"><button class=${paused ? "main" : "quiet"} aria-label=${`${label}: ${WORDS[name] ?? name}`} @click=${once(() => change(name, verb))}>${label}</button></td>` : nothing}</tr>`;
 }
 
-async function change(name, verb) {
-  const {error = ""} = await askMember(cluster.node, "POST", `v1/background/${encodeURIComponent(name)}/${verb}`, {}).then(() => ({}), failed => ({error: failed.message}));
-  told.error = error;
-  askNode();
-}
+const change = (name, verb) => askMember(cluster.node, "POST", `v1/background/${encodeURIComponent(name)}/${verb}`, {}).finally(askNode);
 
 /** Render the anti-entropy summary. */
 export function repairState() {

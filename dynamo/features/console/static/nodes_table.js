@@ -4,6 +4,7 @@ import {allNodes, cluster} from "./cluster_state.js";
 import {redraw} from "./drawing.js";
 import {count, percent, wait} from "./format.js";
 import {byUrgency, kindOf, wordsOf} from "./member_state.js";
+import {managesCluster} from "./session.js";
 
 const PAGE = 50;
 const FEW = 12;
@@ -28,6 +29,9 @@ export function nodesTable() {
       <tbody>${all.slice(first, first + page).map(row)}</tbody>
     </table>
     ${all.length > page ? (page === SHORT ? showAll(all.length) : pager(all.length)) : nothing}
+    ${managesCluster() ? html`<details class="add-node"><summary>How to add a node</summary>
+      <p>Install dynamo on the new machine. Then run <code>dynamo invite</code> on the machine of any node.
+        It prints the command that starts the new one, which then appears here and receives its share of the data.</p></details>` : nothing}
   </section>`;
 }
 

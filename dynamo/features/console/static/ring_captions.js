@@ -56,9 +56,9 @@ function moving({joining, leaving, regrouping = []}) {
     return html`Replicas are moving between the processes of <b class="accent">${names(regrouping, 3)}</b>. They stay on their node, so the ring looks the same.`;
   }
   if (joining.length) {
-    return html`<b class="accent">Filled</b>: ${names(joining, 3)} has it already.
-      <b class="accent">Outlined</b>: in transit, and reads still go to the old owner. They switch when the transfer is complete.`;
+    return html`<b class="accent">Filled</b>: copied to ${names(joining, 3)}.
+      <b class="accent">Outlined</b>: still to copy, and reads still go to the old owner. They switch when the transfer is complete.`;
   }
   return html`<b class="accent">Filled</b>: copied ${leaving.length ? `from ${names(leaving, 3)} ` : ""}to its new owner.
-    <b class="accent">Outlined</b>: in transit. No file has fewer replicas meanwhile.`;
+    <b class="accent">Outlined</b>: still to copy. No file has fewer replicas meanwhile.`;
 }

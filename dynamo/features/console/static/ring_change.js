@@ -1,5 +1,6 @@
 // The dialog for decommissioning, removing or replacing a node. It shows the plan first.
 import {html, nothing, render} from "./vendor/lit-html.js";
+import {CHANGED} from "./actions.js";
 import {get, post} from "./api.js";
 import {cluster, memberNamed} from "./cluster_state.js";
 import {duration, size} from "./format.js";
@@ -11,8 +12,8 @@ const QUESTIONS = {
   remove: name => `Remove ${name} permanently?`,
 };
 const EFFECTS = {
-  leave: name => `${name} hands its data over to the other nodes, and leaves when they have all of it.`,
-  remove: name => `The other nodes re-replicate the data of ${name}. If ${name} comes back later, it has to join as a new node.`,
+  leave: name => `${name} hands its data over to the other nodes, and leaves when they have all of it. It then stops, and can join again only with an empty data directory. Its audit entries leave with it.`,
+  remove: name => `The other nodes re-replicate the data of ${name}. If ${name} comes back later, it has to join as a new node. Its audit entries are not recovered.`,
 };
 const VERBS = {leave: name => `Decommission ${name}`, remove: name => `Remove ${name}`};
 
@@ -28,25 +29,36 @@ export async function planChange(kind, name) {
   draw();
   if (!dialog.isConnected) document.body.append(dialog);
   dialog.showModal();
-  await update(get(`v1/ring/plan?limit=1&${kind}=${encodeURIComponent(name)}`).then(plan => ({plan})));
+  await update(readPlan(kind, name).then(plan => ({plan})));
 }
+
+const readPlan = (kind, name) => get(`v1/ring/plan?limit=1&${kind}=${encodeURIComponent(name)}`);
+
+/** Return what the user accepts with a plan. `force` and `accept_loss` must not cover more than that. */
+const risksOf = plan => JSON.stringify([plan.why_not, plan.loss, plan.lowest_copies]);
 
 /** Merge the outcome of a request into what is shown, or the reason why it failed. */
 async function update(outcome) {
   const request = asked;
   const told = await outcome.catch(error => ({error: error.message}));
   if (request !== asked) return; // Somebody has opened another plan meanwhile.
-  Object.assign(asked, {busy: false, ...told});
+  Object.assign(asked, {busy: false, error: "", ...told});
   draw();
+  if (asked.error && asked.plan && !dialog.open) dialog.showModal(); // The user would miss that the change has failed.
 }
 
 function begin(force) {
+  if (asked.busy) return;
   asked.busy = true;
   draw();
-  update(change(asked.kind, asked.name, {...force && {force}, ...asked.plan.loss && {accept_loss: true}}));
+  update(change(asked, {...force && {force}, ...asked.plan.loss && {accept_loss: true}}));
 }
 
-async function change(kind, name, told) {
+async function change(request, told) {
+  const {kind, name} = request;
+  const plan = await readPlan(kind, name);
+  if (request !== asked || !dialog.open) return {}; // The user has canceled meanwhile.
+  if (risksOf(plan) !== risksOf(request.plan)) return {plan, error: CHANGED};
   if (kind === "remove") {
     await post("v1/cluster/remove", {name, ...told});
   } else {
@@ -60,9 +72,9 @@ async function change(kind, name, told) {
 function lastStep(force) {
   const {kind, name, busy} = asked;
   if (kind === "leave" && name !== cluster.node) {
-    return html`<a class="button" href=${consoleOf(memberNamed(name))}>Continue at ${name}</a>`;
+    return html`<a class="button" href=${consoleOf(memberNamed(name))} @click=${() => dialog.close()}>Continue at ${name}</a>`;
   }
-  return html`<button class="danger" ?disabled=${busy} @click=${() => begin(force)}>${VERBS[kind](name)}${asked.plan.loss ? ", and accept the loss" : force ? ", with fewer replicas" : ""}</button>`;
+  return html`<button class="danger" aria-disabled=${Boolean(busy)} @click=${() => begin(force)}>${VERBS[kind](name)}${asked.plan.loss ? ", and accept the loss" : force ? ", with fewer replicas" : ""}</button>`;
 }
 
 function draw() {

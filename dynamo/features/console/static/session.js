@@ -1,10 +1,10 @@
 // The user's identity. On a node with `access: keys` people log in with a key, the admin token, or both.
 //
-// The credentials stay in this tab. The browser forgets them with the tab, and sends them to no other node.
+// The credentials stay in this tab. `credentials.js` says for how long.
 import {LOGGED_OUT, authorize, get, onRefusal} from "./api.js";
+import {forgetCredentials, hasCredentials, logOutOtherTabs, requireIssuerLogin, storeCredentials, storedCredentials, watchLogin} from "./credentials.js";
 import {redraw} from "./drawing.js";
 
-const CREDENTIAL = "dynamo-credentials";
 const REASON = "dynamo-logged-out";
 
 /** The current user, as reported by `/v1/access`. */
@@ -45,8 +45,6 @@ let isTrying = false;
 /** Uploads and other work that must not be lost when a log-in ends. */
 let work = {isBusy: () => false, resume: () => {}};
 
-const stored = () => JSON.parse(sessionStorage.getItem(CREDENTIAL) ?? "{}");
-
 const askAs = (credential, path = "v1/access") => get(path, {headers: credential ? {Authorization: `Bearer ${credential}`} : {}});
 
 const permissionsOf = ({key, folders = [], may_create_buckets, may_observe}) => ({key, folders, may_create_buckets, may_observe});
@@ -63,12 +61,13 @@ async function identify({key, token}) {
 /** Ask the node who the user is. Call `listener` now, and again when somebody has logged in. */
 export async function openSession(listener) {
   opened = listener;
-  authorize(stored());
+  watchLogin(() => endLogin("You have logged out in another tab."));
+  authorize(storedCredentials());
   session.error = sessionStorage.getItem(REASON) ?? "";
   sessionStorage.removeItem(REASON);
   while (!session.client) {
     try {
-      take(await identify(stored()));
+      take(await identify(storedCredentials()));
     } catch (error) {
       session.silence = error.message;
       redraw();
@@ -80,14 +79,14 @@ export async function openSession(listener) {
 /** Return the user's temporary credentials for S3, or null. The secret of a permanent key is never shown. */
 export function temporaryCredentials() {
   if (session.client !== "key" || !session.expires) return null;
-  const [key, secret, token] = stored().key.split(".");
+  const [key, secret, token] = storedCredentials().key.split(".");
   return {key, secret, token};
 }
 
 /** Reload the permissions of the user's key. */
 export async function readPermissions() {
   if (session.client !== "key") return;
-  const access = await askAs(stored().key);
+  const access = await askAs(storedCredentials().key);
   if (access.client !== session.client) return;
   const sawCluster = seesCluster();
   Object.assign(session, permissionsOf(access));
@@ -117,9 +116,9 @@ export async function logIn({key, token}) {
   } finally {
     isTrying = false;
   }
-  const all = {key: key || stored().key, token: token || stored().token};
+  const all = {key: key || storedCredentials().key, token: token || storedCredentials().token};
   const told = await identify(all);
-  sessionStorage.setItem(CREDENTIAL, JSON.stringify(all));
+  storeCredentials(all);
   authorize(all);
   take({...told, error: ""});
   work.resume();
@@ -137,11 +136,26 @@ async function check(credential, kind, wrong) {
   if (client !== kind && client in found) throw new Error(`${wrong}: ${found[client]}.`);
 }
 
-/** Forget the credential and all that it has shown. `reason` says why the user has to log in again. */
-export function logOut(reason = "") {
-  sessionStorage.removeItem(CREDENTIAL);
+/** End the login in this tab, and forget all that it has shown. `reason` says why the user has to log in again. */
+function endLogin(reason, keepsWork = true) {
+  forgetCredentials();
+  authorize({});
+  // Reloading would lose pending uploads, and the user can refuse it. So the page must be logged out without it.
+  if (work.isBusy()) {
+    Object.assign(session, {client: "nobody", hasToken: false, may_observe: false, key: null, folders: [], error: reason});
+    for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+    redraw();
+    if (keepsWork) return;
+  }
   if (reason) sessionStorage.setItem(REASON, reason);
   location.reload();
+}
+
+/** End the login in all tabs that show this address. */
+export function logOut() {
+  if (session.user) requireIssuerLogin();
+  logOutOtherTabs();
+  endLogin("", false);
 }
 
 /** Return true if the user may change the cluster, its buckets and its keys. */
@@ -182,11 +196,5 @@ const rightsIn = bucket => (session.key ? [...session.key.in_all_buckets, ...ses
 
 // A key may be revoked or expire while the page is open.
 onRefusal(error => {
-  if (isTrying || !sessionStorage.getItem(CREDENTIAL)) return;
-  if (!work.isBusy()) return logOut(error.message);
-  // Reloading the page would lose the pending uploads.
-  sessionStorage.removeItem(CREDENTIAL);
-  authorize({});
-  Object.assign(session, {client: "nobody", hasToken: false, may_observe: false, key: null, folders: [], error: error.message});
-  redraw();
+  if (!isTrying && hasCredentials()) endLogin(error.message);
 });

@@ -1,9 +1,8 @@
 // Single sign-on by the authorization code flow. This tab keeps its state, so any node can finish it.
 import {post} from "./api.js";
+import {isIssuerLoginRequired, requireIssuerLogin} from "./credentials.js";
 
 const PENDING = "dynamo-sign-in";
-/** Set while the last login has not succeeded. The issuer would otherwise return the same account without asking. */
-const REFUSED = "dynamo-sign-in-refused";
 
 const pathOf = (issuer, step) => `v1/sign-in/${encodeURIComponent(issuer)}/${step}`;
 const ownAddress = () => location.origin + location.pathname;
@@ -12,7 +11,7 @@ const ownAddress = () => location.origin + location.pathname;
 export async function startSignIn(issuer) {
   const {url, state, verifier} = await post(pathOf(issuer, "start"), {redirect_uri: ownAddress()});
   sessionStorage.setItem(PENDING, JSON.stringify({issuer, state, verifier, page: location.hash}));
-  location.assign(sessionStorage.getItem(REFUSED) ? `${url}&prompt=login` : url);
+  location.assign(isIssuerLoginRequired() ? `${url}&prompt=login` : url);
 }
 
 /** Return true if an issuer has redirected the browser to this page. */
@@ -27,8 +26,8 @@ export async function finishSignIn() {
   if (response.get("state") !== state) throw new Error("This login was not started in this tab, or is already finished. Log in again.");
   if (response.has("error")) throw new Error(`${issuer} refused the login: ${response.get("error_description") || response.get("error")}`);
   const sent = {code: response.get("code"), iss: response.get("iss"), verifier, redirect_uri: ownAddress()};
-  sessionStorage.setItem(REFUSED, "true");
+  requireIssuerLogin();
   const {sessions} = await post(pathOf(issuer, "finish"), sent);
-  sessionStorage.removeItem(REFUSED);
+  requireIssuerLogin(false);
   return {sessions, page};
 }

@@ -13,6 +13,7 @@ The change also waits in two cases:
 """
 
 import itertools
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 
 import attrs
@@ -26,6 +27,9 @@ from dynamo.kernel.ring.ring import Ring
 
 TRANSFERS_MAX = 32
 """The maximum number of transfers in a report."""
+
+TASK_PAUSED_MESSAGE = "The task transfer is paused."
+"""Part of `TransferReport.why`. Peers look for the text; do not change it."""
 
 
 class Moving(msgspec.Struct, frozen=True, rename={"source": "from", "target": "to"}):
@@ -106,12 +110,27 @@ def gained_partitions(
         (partition, copies)
         for partition in range(ring.partitions)
         for copies in copy_counts
-        if me in (new_owners := pending_ring.owners(partition, copies))
-        and (
-            me not in (old_owners := ring.owners(partition, copies))
-            or len(new_owners) < len(old_owners)
-        )
+        if me in _pulling_owners(ring, pending_ring, partition, copies)
     ]
+
+
+def count_gains(ring: Ring, pending_ring: Ring, copy_counts: Collection[int]) -> Counter[str]:
+    """Return how many partitions each member must pull."""
+    return Counter(
+        name
+        for partition in range(ring.partitions)
+        for name in {
+            owner
+            for copies in copy_counts
+            for owner in _pulling_owners(ring, pending_ring, partition, copies)
+        }
+    )
+
+
+def _pulling_owners(ring: Ring, pending_ring: Ring, partition: int, copies: int) -> list[str]:
+    old_owners, new_owners = ring.owners(partition, copies), pending_ring.owners(partition, copies)
+    is_shrinking = len(new_owners) < len(old_owners)
+    return [name for name in new_owners if is_shrinking or name not in old_owners]
 
 
 def shrunk_partitions(

@@ -173,6 +173,8 @@ def serving_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
         name = snapshot.name
         is_joining = snapshot.role == "joining"
         activity = "is fetching its partitions" if is_joining else "is handing off its data"
+        if "transfer" in snapshot.paused:
+            activity = "has paused its transfer"
         message = f"{name} is {snapshot.role}. It {activity}, and serves clients meanwhile."
         if name in snapshot.rebuilt:
             message = f"{name} is evicted, and owns no partitions until it has rejoined."

@@ -134,6 +134,10 @@ class FailureTolerance(ToleratedFailures, frozen=True):
     separately: ToleratedFailures | msgspec.UnsetType = msgspec.UNSET
     """The figures if the shared disks keep working. Omitted if there are none."""
 
+    unverified: bool | msgspec.UnsetType = msgspec.UNSET
+    """True if `durability` is -1 while reports of running nodes are outstanding, and no data is
+    known to be missing. Omitted otherwise."""
+
 
 @attrs.frozen(kw_only=True)
 class PeerSnapshot:
