@@ -88,6 +88,8 @@ setup(
             # It builds the package that a test installs.
             "setuptools>=70.1",
             "types-PyYAML",
+            # The tests drive Firefox with it.
+            "websockets>=15",
         ],
     },
 )

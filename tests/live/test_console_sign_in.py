@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 from contextlib import asynccontextmanager, closing
@@ -21,13 +22,16 @@ ROOT = Path(__file__).parents[2]
 TOOLS = ROOT / ".venv-tools"
 SECRET = "a secret: with+odd%characters"
 
+NEEDS_PROVIDER = pytest.mark.skipif(
+    not (shutil.which("node") and (TOOLS / "node_modules/oidc-provider").is_dir()),
+    reason="Node.js or oidc-provider is not installed",
+)
+
 pytestmark = [
     pytest.mark.live,
     pytest.mark.long,
-    pytest.mark.needs("linux", "chromium", "nginx", "node"),
-    pytest.mark.skipif(
-        not (TOOLS / "node_modules/oidc-provider").is_dir(), reason="oidc-provider is not installed"
-    ),
+    pytest.mark.needs("linux", "chromium", "nginx"),
+    NEEDS_PROVIDER,
 ]
 
 

@@ -47,6 +47,8 @@ class Balancer:
     """An nginx or HAProxy process that listens on loopback. All its files are in `folder`."""
 
     nginx_connections = 768
+    has_stock_haproxy_settings = True
+    """False to use the printed file alone, as the manual does."""
 
     def __init__(self, program: str, folder: Path) -> None:
         self.program = program
@@ -112,7 +114,8 @@ class Balancer:
 
     def _configure_haproxy(self, text: str) -> list[str]:
         """Append `text` to the distribution's haproxy.cfg, without its user and sockets."""
-        text = Path("/etc/haproxy/haproxy.cfg").read_text() + text
+        if self.has_stock_haproxy_settings:
+            text = Path("/etc/haproxy/haproxy.cfg").read_text() + text
         conf = self.folder / "haproxy.cfg"
         conf.write_text(re.sub(r"(?m)^\s+(user|group|chroot|stats|log /dev/log)\b.*", "", text))
         return ["-db", "-f", str(conf)]
@@ -157,11 +160,14 @@ class BalancedCluster(Cluster):
 
     async def start(self, seconds: float = START_S) -> None:
         await super().start(seconds)
+        await self.balancer.start(await self.render_balancer_file())
+
+    async def render_balancer_file(self) -> str:
         nodes = [
             Upstream(name, node.url.partition("://")[2], self._own[name]["listen"]["s3"])
             for name, node in self.nodes.items()
         ]
-        await self.balancer.start(BALANCERS[self.balancer.program](Upstreams(nodes, self.tls_name)))
+        return BALANCERS[self.balancer.program](Upstreams(nodes, self.tls_name))
 
     def url_for(self, name: str, path: str = "") -> str:
         return (self[name].url if _ABOUT_ONE_NODE.match(path) else self.balancer.url) + path

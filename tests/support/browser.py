@@ -19,6 +19,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -175,8 +176,51 @@ class Browser:
         return told
 
 
-class Page:
-    """A tab of the browser."""
+class Tab(ABC):
+    """What a tab of any browser can do with scripts alone."""
+
+    errors: list[str]
+
+    @abstractmethod
+    def js(self, expression: str) -> Any:
+        """Return the value of an expression, True for an element. A promise is awaited."""
+
+    def wait(self, condition: str, seconds: float = ANSWER_S / 2) -> Any:
+        """Wait until a JavaScript expression is true, and return its value."""
+        deadline = time.monotonic() + seconds
+        while True:
+            left = deadline - time.monotonic()
+            look = WAIT.replace("LIMIT", f"{left * 1000:.0f}").replace("CONDITION", condition)
+            try:
+                found = self.js(look)
+            except BrowserError as error:
+                if "navigated" not in str(error):
+                    raise
+                found = None  # The page was loaded again meanwhile.
+            if found:
+                return found
+            if time.monotonic() >= deadline:
+                text = self.js("document.body?.innerText.slice(0, 1500)")
+                raise BrowserError(f"not within {seconds:g} s: {condition}\n{self.errors}\n{text}")
+
+    def text(self, selector: str = "body") -> str:
+        """Return the visible text of the first element that matches, or ""."""
+        return str(self.js(f"document.querySelector({json.dumps(selector)})?.innerText ?? ''"))
+
+    def click_button(self, text: str, within: str = "body", seconds: float = ANSWER_S / 2) -> None:
+        """Click the button whose text begins like this, as soon as it is there."""
+        buttons = f"[...document.querySelectorAll({json.dumps(within + ' button')})]"
+        found = f"{buttons}.find(button => button.innerText.startsWith({json.dumps(text)}))"
+        self.wait(f"{found} !== undefined", seconds)
+        self.js(f"{found}.click()")
+
+    def wait_for_text(self, text: str, seconds: float = ANSWER_S / 2) -> None:
+        """Wait until the page shows a text."""
+        self.wait(f"document.body.innerText.includes({json.dumps(text)})", seconds)
+
+
+class Page(Tab):
+    """A tab of Chromium."""
 
     def __init__(self, browser: Browser, session: str, context: str) -> None:
         self._browser, self._session, self._context = browser, session, context
@@ -245,7 +289,6 @@ class Page:
         self.call("Emulation.setEmulatedMedia", features=features)
 
     def js(self, expression: str) -> Any:
-        """Return the value of an expression, True for an element. A promise is awaited."""
         told = self.call(
             "Runtime.evaluate", expression=expression, awaitPromise=True, returnByValue=True
         )
@@ -254,28 +297,6 @@ class Page:
             raise BrowserError(details.get("exception", {}).get("description", details["text"]))
         value = told["result"].get("value")
         return True if value == {} else value  # This is all that the browser tells of an element.
-
-    def wait(self, condition: str, seconds: float = ANSWER_S / 2) -> Any:
-        """Wait until a JavaScript expression is true, and return its value."""
-        deadline = time.monotonic() + seconds
-        while True:
-            left = deadline - time.monotonic()
-            look = WAIT.replace("LIMIT", f"{left * 1000:.0f}").replace("CONDITION", condition)
-            try:
-                found = self.js(look)
-            except BrowserError as error:
-                if "navigated" not in str(error):
-                    raise
-                found = None  # The page was loaded again meanwhile.
-            if found:
-                return found
-            if time.monotonic() >= deadline:
-                text = self.js("document.body?.innerText.slice(0, 1500)")
-                raise BrowserError(f"not within {seconds:g} s: {condition}\n{self.errors}\n{text}")
-
-    def text(self, selector: str = "body") -> str:
-        """Return the visible text of the first element that matches, or ""."""
-        return str(self.js(f"document.querySelector({json.dumps(selector)})?.innerText ?? ''"))
 
     def busy_s(self) -> float:
         """Return the processor time that the page has used so far, in seconds.
@@ -310,13 +331,6 @@ class Page:
         for kind in ("mousePressed", "mouseReleased"):
             self.call("Input.dispatchMouseEvent", type=kind, x=x, y=y, button="left", clickCount=1)
 
-    def click_button(self, text: str, within: str = "body", seconds: float = ANSWER_S / 2) -> None:
-        """Click the button whose text begins like this, as soon as it is there."""
-        buttons = f"[...document.querySelectorAll({json.dumps(within + ' button')})]"
-        found = f"{buttons}.find(button => button.innerText.startsWith({json.dumps(text)}))"
-        self.wait(f"{found} !== undefined", seconds)
-        self.js(f"{found}.click()")
-
     def choose(self, *paths: Path) -> None:
         """Choose files in the page's first field for files, but not in one for folders."""
         found = self.call(
@@ -325,10 +339,6 @@ class Page:
         )
         files = [str(path) for path in paths]
         self.call("DOM.setFileInputFiles", files=files, objectId=found["result"]["objectId"])
-
-    def wait_for_text(self, text: str, seconds: float = ANSWER_S / 2) -> None:
-        """Wait until the page shows a text."""
-        self.wait(f"document.body.innerText.includes({json.dumps(text)})", seconds)
 
     def wait_for_download(self) -> None:
         """Wait until the browser has saved the last download of the page."""
