@@ -1,7 +1,7 @@
 """The console behind TLS and the file that `dynamo connect haproxy` prints, in real browsers.
 
 Only the file's ports, paths and user differ, and its lines for TLS are enabled. All users log in by
-single sign-on, except in Firefox. A wait for a browser blocks the reactor, unless it is in a thread.
+single sign-on, except in Firefox. A wait for a browser blocks the reactor, except in a thread.
 """
 
 import hmac
@@ -68,7 +68,7 @@ async def cluster(tmp_path_factory):
 
 @pytest_twisted.async_yield_fixture(scope="module")
 async def page(cluster, browser):
-    """A tab of Chromium in which olga has logged in, as the admin and with the key of all buckets."""
+    """A tab of Chromium in which olga has logged in, as the admin and the owner of all buckets."""
     console = f"{cluster.balancer.url}/"
     async with running_provider(cluster, console) as provider:
         for line in (
@@ -209,6 +209,25 @@ async def test_a_webhook_gets_signed_events_over_tls(cluster, page, webhook, tmp
     (tmp_path / "letter.txt").write_text("a letter")
     await deferToThread(use_console)
     assert {key: exists for key, (_, exists) in webhook.told.items()} == {"letter.txt": True}
+
+
+@NEEDS_PROVIDER
+@pytest_twisted.ensureDeferred
+async def test_the_serving_node_is_reached_although_its_stream_makes_it_the_busiest(cluster, page):
+    node = page.wait("document.querySelector('.seen-by b').innerText")
+    page.js(f"location.hash = '#/node/{node}'")
+    page.click("[aria-label='Pause: Disk scrub']")
+    page.wait("""document.querySelector("[aria-label='Resume: Disk scrub']")""")
+
+    def list_tasks(name):
+        headers = {"Authorization": f"Bearer {TOKEN}", "Dynamo-Node": name}
+        return cluster.client.ask("GET", f"{cluster.balancer.url}/v1/background", headers=headers)
+
+    for name in cluster.nodes:
+        tasks = (await list_tasks(name)).json()["tasks"]
+        assert any(task["state"] == "paused" for task in tasks) == (name == node)
+    for unknown in ("n9", "%zz"):
+        assert (await list_tasks(unknown)).code == "other_node"
 
 
 @pytest.mark.needs("firefox")

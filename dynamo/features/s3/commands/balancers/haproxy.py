@@ -3,6 +3,7 @@
 from dynamo.features.s3.commands.balancers.durations import DURATIONS
 from dynamo.features.s3.commands.balancers.routes import (
     KEEPALIVE_ROUTES,
+    NODE_ROUTES,
     REPEATABLE_ROUTES,
     SLOW_ROUTES,
 )
@@ -31,6 +32,8 @@ def render_config(upstreams: Upstreams) -> str:
         "repeatable": _render_acl("is_repeatable", REPEATABLE_ROUTES),
         "keepalive": _render_acl("offers_keepalive", KEEPALIVE_ROUTES),
         "slow": _render_acl("is_slow", SLOW_ROUTES),
+        "for_one_node": _render_acl("is_for_one_node", NODE_ROUTES),
+        "addressee": _ADDRESSEE % "" + ("\n" + _ADDRESSEE % ":dns" if upstreams.host_names else ""),
         "checked": _render_servers(api_addresses, "check", upstreams),
     }
     if s3_addresses := {node.name: node.s3 for node in upstreams.nodes if node.s3}:
@@ -87,6 +90,8 @@ def _render_servers(addresses: dict[str, str], check_options: str, upstreams: Up
     lines += [f"    server {name}:unchecked {address} backup" for name, address in servers]
     return "\n".join(lines)
 
+
+_ADDRESSEE = "    use-server %%[var(txn.node)]%s if { var(txn.node) -m found }"
 
 _REST_ERROR = 'hdr Retry-After 1 content-type text/plain string "%s"'
 
@@ -266,6 +271,9 @@ frontend dynamo
     # Without keepalives, a node that copies a large file is as silent as a frozen one.
 %(keepalive)s
     http-request set-var(txn.repeat) bool(true) if offers_keepalive { urlp(keepalive) -m str true }
+    # A request about one node goes to that node, even if it has the most connections.
+%(for_one_node)s
+    http-request set-var(txn.node) req.hdr(Dynamo-Node),url_dec if is_for_one_node
     use_backend nodes_once if is_large || !{ var(txn.repeat) -m found }%(divert)s
     default_backend nodes
 
@@ -275,6 +283,7 @@ backend nodes
 %(slow)s
     http-request set-timeout server %(backlog_s)s if is_slow
     http-request set-timeout server %(backlog_s)s if { var(txn.backlog) -m found }
+%(addressee)s
 %(checked)s
 %(overflow)s
 # Streamed uploads and administrative changes are sent only once. Each opens a new connection, so
@@ -286,6 +295,7 @@ backend nodes_once
     http-request set-timeout server %(backlog_s)s if { var(txn.backlog) -m found } \
 || { be_conn gt %(unqueued)s }
     http-request set-timeout server %(admin_s)s unless { var(txn.repeat) -m found }
+%(addressee)s
 %(tracking)s
 """
 

@@ -20,5 +20,8 @@ SLOW_ROUTES = (
 )
 """Repeatable requests during which a healthy node may be silent beyond `limits.request_timeout`."""
 
+NODE_ROUTES = ("^(GET|POST) /v1/(background|repair|cluster/leave)",)
+"""Requests about one node, which the header `Dynamo-Node` may name."""
+
 KEEPALIVE_ROUTES = ("^POST /v1/buckets/[^/]+/(copy|move|parts)/",)
 """Requests that are repeated with `keepalive=true`. Without it, silence is no sign of a failure."""
