@@ -80,3 +80,10 @@ def test_the_dialog_makes_the_same_s3_buckets_as_the_command() -> None:
         "a.mrap",
     ):
         assert bool(re.search(pattern, name)) == is_s3_bucket_name(name), name
+
+
+def test_doc_comments_are_left_out_but_not_licenses_or_code() -> None:
+    source = "/** @license MIT */\n/**\n * Gone.\n */\n/** @type {A} */ (a).b();\n/** Gone. */\n"
+    script = bundle_scripts({"app.js": source})["app.js"]
+    assert "@license MIT */\n/** @type {A} */ (a).b();\n" in script
+    assert "Gone" not in script

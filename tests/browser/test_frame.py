@@ -3,6 +3,7 @@
 from tests.browser.conftest import Open
 from tests.support.browser import Page
 from tests.support.fake_cluster import MadeUpCluster
+from tests.support.served_cluster import ServedCluster
 
 SET_UP = """import("./console/app.js").then(({$need}) => {
   Object.assign(window, $need("actions.js"), $need("dialog.js"), $need("vendor/lit-html.js"));
@@ -111,3 +112,24 @@ def test_a_warning_does_not_hide_a_decommission(show: Open) -> None:
     page.js("location.hash = '#/activity'")
     page.wait_for_text("The mirror fails.")
     assert page.text("main select").split() == ["all", "nodes", "n3", "n6"]
+
+
+def test_the_next_row_has_the_focus_after_a_delete_from_the_panel(show: Open) -> None:
+    cluster = ServedCluster(1)
+    cluster.fill("texts", "a", "b", "c")
+    page = show(cluster, "files/texts/")
+    for name, neighbor in (("b", "c"), ("c", "a")):
+        link = f"document.querySelector('[data-name={name}] a')"
+        page.wait(link)
+        page.js(f"{link}.focus()")
+        page.press("Enter")
+        buttons = "[...document.querySelectorAll('.details button')]"
+        delete = f"{buttons}.find(button => button.innerText.startsWith('Delete'))"
+        page.wait(delete)
+        page.js(f"{delete}.focus()")
+        page.press("Enter")
+        page.wait("document.querySelector('dialog .danger')")
+        page.js("document.querySelector('dialog .danger').focus()")
+        page.press("Enter")
+        page.wait(f"!{link} && !document.querySelector('.details')")
+        focus_is(page, neighbor)

@@ -2,7 +2,7 @@
 
 `app.js` is bundled with its imports, and each lazily loaded page with the imports that `app.js`
 lacks. Only the console's forms of `import` and `export` are recognized, at the start of a line.
-Circular imports are not supported.
+Circular imports are not supported. JSDoc comments on lines of their own are left out.
 """
 
 import json
@@ -18,6 +18,7 @@ _EXPORT_DECLARATION = re.compile(
 )
 _EXPORT_LIST = re.compile(r"(?:^|(?<=;))export ?\{([^}]*)\};", re.MULTILINE)
 _UNSUPPORTED_STATEMENT = re.compile(r"^(?:import|export) .*", re.MULTILINE)
+_DOC_COMMENT = re.compile(r"^ */\*\*(?:(?!\*/|@license).)*\*/\n", re.MULTILINE | re.DOTALL)
 
 _REGISTRY = """const $bodies = {}, $done = {};
 export const $define = (name, body) => void ($bodies[name] ??= body);
@@ -63,7 +64,8 @@ def _bundle_modules(main: str, names: list[str], sources: Mapping[str, str]) -> 
     """Return a script that defines these modules, runs `main`, and exports what `main` exports."""
     export_list = ", ".join(_parse_exports(sources[main]))
     run_statement = f"export const {{{export_list}}} = $need({json.dumps(main)});\n"
-    return "".join(_wrap_module(name, sources[name]) for name in names) + run_statement
+    modules = (_wrap_module(name, _DOC_COMMENT.sub("", sources[name])) for name in names)
+    return "".join(modules) + run_statement
 
 
 def _parse_exports(source: str) -> dict[str, str]:

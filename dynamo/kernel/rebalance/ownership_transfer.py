@@ -217,7 +217,7 @@ class OwnershipTransfer(Task):
         )
 
     def copy_progress(self, now: float) -> Progress | None:
-        """Return the transfer's progress, or None if no pulls are planned for the present layout."""
+        """Return the transfer's progress, or None if no pulls are planned for this layout."""
         state = self.puller.state
         is_current = self._layout == self.puller.context.view.layout
         is_planned = is_current and self._requirements.pairs and state.is_planned

@@ -50,7 +50,7 @@ function describeProgress({joining, leaving, regrouping = [], partitions_left: p
 function findObstacle({missing = [], paused = []}) {
   if (missing.length) return {word: "waiting", why: `The change waits for ${names(missing, 3)}.`};
   if (paused.length) return {word: "paused", why: html`Resume “Partition transfer” on ${paused.slice(0, 3).map(linkToTasks)}${paused.length > 3 ? " and others" : ""}.`};
-  const full = cluster.lackingSpace;
+  const full = /** @type {string[]} */ (cluster.lackingSpace);
   return full.length ? {word: "paused", why: `The remaining space of ${names(full, 3)} is kept for uploads.`} : null;
 }
 
@@ -62,7 +62,8 @@ const linkToTasks = (name, index) => html`${index ? ", " : ""}<a href=${`#/node/
  * @param {Change} change
  */
 function keepButton({stage, leaving}) {
-  const member = leaving.map(memberNamed).find(each => each?.liveness === "alive");
+  const members = /** @type {({name: string, liveness: string} | undefined)[]} */ (leaving.map(memberNamed));
+  const member = members.find(each => each?.liveness === "alive");
   if (!member || stage !== "coming" || !managesCluster()) return nothing;
   if (member.name !== cluster.node) return html`<a class="button" href=${consoleOf(member)}>Cancel at ${member.name}</a>`;
   return html`<button @click=${once(() => askMember(member.name, "POST", "v1/cluster/leave", {cancel: true}))}>Keep ${member.name}</button>`;

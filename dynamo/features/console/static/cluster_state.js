@@ -68,6 +68,8 @@ let streamNode = null;
 /** The last event id, so that a page that was hidden receives the events it missed. */
 const seen = {id: null};
 let streamAfter = 0;
+/** True if the stream has reported a ring change. Another process or node may answer a poll before it knows of it. */
+let isChanging = false;
 let isConnected = false;
 /** The first ring request. It does not wait for the stream, which saves a round trip. */
 let firstRing = null;
@@ -175,8 +177,9 @@ const EVENTS = {
   ring(told) {
     cluster.farewell = told.left ?? "";
     renewRing(told);
-    if (told.stage === "steady") cluster.change = null;
-    if (told.stage !== "steady" || told.evicted || cluster.evicted.length) readAll();
+    isChanging = told.stage !== "steady";
+    if (!isChanging) cluster.change = null;
+    if (isChanging || told.evicted || cluster.evicted.length) readAll();
   },
   traffic: told => void (cluster.traffic = told),
   happened: told => addHappened([told]),
@@ -241,11 +244,11 @@ function answered() {
 async function ask() {
   const pause = cluster.members.length > MANY_MEMBERS ? ASK_MANY_MS : ASK_MS;
   const silent = doubtful || Date.now() - cluster.heard > SILENT_MS;
-  const wanting = !stream || cluster.change || !cluster.members.length;
+  const wanting = !stream || isChanging || cluster.change || !cluster.members.length;
   if (asking || !(silent || (wanting && Date.now() - asked > pause))) return;
   asking = true;
   asked = Date.now();
-  await (stream && !cluster.change && cluster.members.length ? greet() : readAll());
+  await (wanting ? readAll() : greet());
   asking = false;
   changed();
 }

@@ -2,7 +2,7 @@
 
 const CONTROLS = "a[href], button, summary, [tabindex]";
 /** Parts that open above or beside the page. When one closes, the focus returns to where it came from. */
-const LAYERS = "dialog, aside";
+const LAYERS = "dialog, section.details";
 const PLACES_MAX = 8;
 
 /**
