@@ -58,7 +58,7 @@ def test_each_imported_name_is_exported() -> None:
     for path in MODULES:
         for names, other in re.findall(r'import \{(.*)\} from "\./(\w+\.js)"', path.read_text()):
             for name in (each.split()[0] for each in names.split(",")):
-                exported = rf"^export [a-z* ]+ {name}\b"
+                exported = rf"^export ([a-z* ]+ |\{{){name}\b"
                 assert re.search(exported, (CONSOLE / other).read_text(), re.M), (path.name, name)
 
 

@@ -110,7 +110,7 @@ def test_a_warning_does_not_hide_a_decommission(show: Open) -> None:
     page.wait_for_text("n1 is leaving: 58 %")
     assert page.text(".change button") == "Keep n1"
     page.js("location.hash = '#/activity'")
-    page.wait_for_text("The mirror fails.")
+    page.wait("document.querySelector('.day').innerText.includes('The mirror fails.')")
     assert page.text("main select").split() == ["all", "nodes", "n3", "n6"]
 
 

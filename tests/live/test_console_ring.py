@@ -133,8 +133,7 @@ async def test_a_paused_join_and_a_decommission_to_its_end(
         assert await cluster["n3"].ended() == 0
         assert "The other members have all its data." in page.text()
         assert not page.js("document.querySelector('.bad, .work')")
-        other.wait("!document.querySelector('.tiles')")
-        assert other.text("main p").startswith("n3 has left the cluster.")
+        other.wait("document.querySelector('main > p').innerText.startsWith('n3 has left')")
     page.click("main a")
     page.wait(IS_LOGGED_OUT)
     page.close()
