@@ -139,20 +139,29 @@ def upload(tab, bucket, *paths):
         tab.wait(f"document.querySelector('.list [data-name={json.dumps(path.name)}]')")
 
 
+def press(tab, selector):
+    """Press a button as soon as it is there. The mouse would miss one that is being moved."""
+    tab.wait(f"!document.querySelector({json.dumps(f'{selector}:enabled')}).click()")
+
+
+def fill(tab, form, **fields):
+    for name, text in fields.items():
+        tab.wait(f"!document.querySelector('{form} [name={name}]').focus()")
+        tab.write(text)
+
+
 def open_setting(tab, bucket, name):
     tab.js(f"location.hash = '#/settings/{bucket}'")
     tab.wait(f"document.querySelector('.settings h1').innerText.includes('{bucket}')")
-    tab.wait(f"""!document.querySelector('button[aria-label^="{name}: "]').click()""")
+    press(tab, f"button[aria-label^='{name}: ']")
 
 
 def submit(tab, **fields):
     """Type into the fields of the open dialog, and press its button."""
     tab.wait("document.querySelector('dialog[open] input')")
     tab.js("document.querySelector('dialog[open] details')?.setAttribute('open', '')")
-    for name, text in fields.items():
-        tab.click(f"dialog[open] [name={name}]")
-        tab.write(text)
-    tab.click("dialog[open] .buttons .main:enabled")
+    fill(tab, "dialog[open]", **fields)
+    press(tab, "dialog[open] .buttons .main")
 
 
 @NEEDS_PROVIDER
@@ -216,7 +225,7 @@ async def test_a_webhook_gets_signed_events_over_tls(cluster, page, webhook, tmp
 async def test_the_serving_node_is_reached_although_its_stream_makes_it_the_busiest(cluster, page):
     node = page.wait("document.querySelector('.seen-by b').innerText")
     page.js(f"location.hash = '#/node/{node}'")
-    page.click("[aria-label='Pause: Disk scrub']")
+    press(page, "[aria-label='Pause: Disk scrub']")
     page.wait("""document.querySelector("[aria-label='Resume: Disk scrub']")""")
 
     def list_tasks(name):
@@ -240,9 +249,7 @@ async def test_firefox_uploads_previews_and_changes_a_setting(cluster, tmp_path_
     files = sorted(tmp_path.iterdir())
     async with running_firefox(tmp_path_factory.mktemp("firefox")) as tab:
         tab.go(f"{cluster.balancer.url}/")
-        for name, text in (("username", KEY_ID), ("password", KEY_SECRET)):
-            tab.click(f"[name={name}]")
-            tab.write(text)
+        fill(tab, ".login", username=KEY_ID, password=KEY_SECRET)
         tab.click_button("Log in")
         tab.wait("document.querySelector('.bucket-table')")
 
