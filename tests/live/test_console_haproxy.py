@@ -239,6 +239,17 @@ async def test_the_serving_node_is_reached_although_its_stream_makes_it_the_busi
         assert (await list_tasks(unknown)).code == "other_node"
 
 
+@NEEDS_PROVIDER
+def test_after_a_logout_the_issuer_asks_who_the_user_is(page):
+    button = "[...document.querySelectorAll('button')].find(b => b.textContent === '%s')"
+    page.leave_by(f"{button % 'Log out'}.click()")
+    page.wait(button % "Continue with Company")
+    page.leave_by(f"{button % 'Continue with Company'}.click()")
+    assert page.js("location.pathname").startswith("/interaction/")
+    page.leave_by("user.value = 'olga'; user.form.submit()")
+    page.wait_for_text("olga (admin)")
+
+
 @pytest.mark.needs("firefox")
 @pytest_twisted.ensureDeferred
 async def test_firefox_uploads_previews_and_changes_a_setting(cluster, tmp_path_factory, tmp_path):
@@ -263,6 +274,8 @@ async def test_firefox_uploads_previews_and_changes_a_setting(cluster, tmp_path_
         submit(tab, most="20 MB")
         tab.wait_for_text("At most 20 MB")
         assert tab.errors == []
+        tab.reload()
+        tab.wait_for_text("At most 20 MB")
 
     assert (await cluster.ask("n1", "GET", "/v1/buckets/photos")).json()["max_bytes"] == 20_000_000
     for path in files:

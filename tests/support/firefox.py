@@ -83,6 +83,9 @@ class FirefoxTab(Tab):
     def go(self, url: str) -> None:
         self._call("browsingContext.navigate", context=self._context, url=url, wait="interactive")
 
+    def reload(self) -> None:
+        self._call("browsingContext.reload", context=self._context, wait="interactive")
+
     def click(self, selector: str) -> None:
         """Click the middle of the first element that matches."""
         x, y = self.wait(f"(() => {{{MIDDLE % json.dumps(selector)}}})()")
