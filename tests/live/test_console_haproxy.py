@@ -281,3 +281,17 @@ async def test_firefox_uploads_previews_and_changes_a_setting(cluster, tmp_path_
     for path in files:
         stored = await cluster.ask("n1", "GET", f"/v1/buckets/photos/objects/{path.name}")
         assert stored.body == path.read_bytes()
+
+
+@NEEDS_PROVIDER
+@pytest_twisted.ensureDeferred
+async def test_the_console_outlives_the_decommission_of_its_node(cluster, page):
+    """This test comes last, because the node does not return."""
+    node = page.wait("document.querySelector('.seen-by b').innerText")
+    page.js(f"location.hash = '#/node/{node}'")
+    page.click_button("Decommission")
+    page.click_button(f"Decommission {node}", "dialog")
+    assert await cluster[node].ended() == 0
+    page.wait(f"document.querySelector('.seen-by b').innerText !== '{node}'")
+    page.wait_for_text(f"{node} has left the cluster")
+    assert "not responding" not in page.text()
