@@ -29,6 +29,8 @@ export const cluster = {
   evicted: [],
   evictedMembers: [],
   change: null,
+  /** The nodes that have no space for the replicas that they are to receive. */
+  lackingSpace: [],
   problems: [],
   /** True while the reports of some nodes are awaited. */
   isChecking: false,
@@ -50,6 +52,8 @@ export const cluster = {
   outdated: false,
   /** The connection error, or "" while the node responds. */
   lost: "",
+  /** The node's last words if it has left the cluster, or "". */
+  farewell: "",
   /** The browser time of the node's last response, in milliseconds. */
   heard: 0,
   /** Milliseconds by which the node's clock is ahead of the browser's. */
@@ -64,6 +68,8 @@ let streamNode = null;
 /** The last event id, so that a page that was hidden receives the events it missed. */
 const seen = {id: null};
 let streamAfter = 0;
+/** True if the stream has reported a ring change. Another process or node may answer a poll before it knows of it. */
+let isChanging = false;
 let isConnected = false;
 /** The first ring request. It does not wait for the stream, which saves a round trip. */
 let firstRing = null;
@@ -169,9 +175,11 @@ const EVENTS = {
   members: takeMembers,
   health: takeProblems,
   ring(told) {
+    cluster.farewell = told.left ?? "";
     renewRing(told);
-    if (told.stage === "steady") cluster.change = null;
-    if (told.stage !== "steady" || told.evicted || cluster.evicted.length) readAll();
+    isChanging = told.stage !== "steady";
+    if (!isChanging) cluster.change = null;
+    if (isChanging || told.evicted || cluster.evicted.length) readAll();
   },
   traffic: told => void (cluster.traffic = told),
   happened: told => addHappened([told]),
@@ -236,11 +244,11 @@ function answered() {
 async function ask() {
   const pause = cluster.members.length > MANY_MEMBERS ? ASK_MANY_MS : ASK_MS;
   const silent = doubtful || Date.now() - cluster.heard > SILENT_MS;
-  const wanting = !stream || cluster.change || !cluster.members.length;
+  const wanting = !stream || isChanging || cluster.change || !cluster.members.length;
   if (asking || !(silent || (wanting && Date.now() - asked > pause))) return;
   asking = true;
   asked = Date.now();
-  await (stream && !cluster.change && cluster.members.length ? greet() : readAll());
+  await (wanting ? readAll() : greet());
   asking = false;
   changed();
 }
@@ -272,7 +280,7 @@ async function readAll() {
     const node = streamNode ?? told.node;
     const members = node === told.node ? told.members : told.members.map(asStreamed);
     Object.assign(cluster, {name: told.cluster, node, change: told.change, members});
-    Object.assign(cluster, {evicted: told.evicted ?? [], evictedMembers: told.evicted_members ?? []});
+    Object.assign(cluster, {evicted: told.evicted ?? [], evictedMembers: told.evicted_members ?? [], lackingSpace: told.paused_transfers ?? []});
     sortMembers();
     if (problems) takeProblems(problems);
     answered();
