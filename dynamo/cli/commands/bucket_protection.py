@@ -199,7 +199,7 @@ def _read_origin(text: str) -> str:
     if not _ORIGIN.fullmatch(origin):
         raise click.UsageError(
             f"{text!r} is no origin. Give the scheme and the host without a path, such as "
-            "https://app.example.com."
+            "https://app.example.com. Write an international host name in Punycode (xn--)."
         )
     return origin
 

@@ -13,6 +13,7 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import has_versions, keeps_versions
 from dynamo.text.bucket_kinds import format_bucket_set
 from dynamo.text.commands import format_bucket_command
+from dynamo.text.phrases import format_size
 
 SMALL_BUCKET_FILES = 1000
 """Up to this many files, a scan is cheap, and a single file can make an estimate far too low."""
@@ -29,7 +30,7 @@ class BucketFull(CallersFault):
         name = bucket.name
         super().__init__(
             f"This file would exceed the quota of bucket {name!r} "
-            f"({bucket.properties.max_bytes or 0} bytes)."
+            f"({format_size(bucket.properties.max_bytes or 0)})."
         )
         also_counted = "Unfinished uploads"
         if has_versions(bucket.properties):

@@ -26,6 +26,7 @@ from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.migration import MIGRATION_RUN
 from dynamo.kernel.model.names import decode_bucket
 from dynamo.rest.anonymous_access import AnonymousAccess
 from dynamo.rest.bucket_body import reject_bucket_options
@@ -65,6 +66,9 @@ class _BucketJson(msgspec.Struct):
     max_bytes: int | None
     undeleted: bool | UnsetType = UNSET
     """Present if the bucket was undeleted."""
+
+    migrating: bool | UnsetType = UNSET
+    """Present while the bucket's files are read-only, because its migration is unfinished."""
 
 
 class _ChangedBucketJson(_BucketJson):
@@ -238,6 +242,7 @@ def _bucket_json(bucket: Bucket) -> _BucketJson:
         public=properties.public,
         max_bytes=properties.max_bytes,
         undeleted=True if bucket.data_generation else UNSET,
+        migrating=True if properties.document(MIGRATION_RUN) else UNSET,
     )
 
 

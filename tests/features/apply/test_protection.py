@@ -48,7 +48,7 @@ def app() -> Application:
 @pytest.mark.parametrize(
     ("earlier", "text", "message"),
     [
-        (bucket(""), bucket(f"versioning: on, keep_old: 2d, {LEGAL}"), "but keep_old does so"),
+        (bucket(""), bucket(f"versioning: on, keep_old: 2d, {LEGAL}"), "old versions does so"),
         (bucket("versioning: on"), bucket("versioning: paused, keep_old: 30d"), "is not on"),
         (bucket(f"versioning: on, {LEGAL}"), bucket("keep_old: 30d"), "'legal'"),
         (

@@ -75,13 +75,19 @@ def find_ineffective_access(name: str, properties: BucketProperties) -> Iterator
         is_open = describe_anonymous_access(name, properties).activities
         state = "has no public files" if is_open else "is not public"
         message = (
-            f"Bucket {name} {state}, and its website serves only the files that anonymous "
-            "clients may read."
+            f"With these settings, bucket {name} {state}, and its website serves only the files "
+            "that anonymous clients may read."
         )
         yield ChangeWarning("no_effect", "website", message)
     for rule in decode_rules(properties.document(CORS)):
         for origin in rule.origins:
-            if origin != normalize_origin(origin) or not _POSSIBLE_ORIGIN.fullmatch(origin):
+            if not origin.isascii():
+                message = (
+                    f"No browser sends the origin {origin!r} of a CORS rule in bucket {name}. "
+                    "Write its host in Punycode, such as https://xn--bcher-kva.example."
+                )
+                yield ChangeWarning("no_effect", "cors", message)
+            elif origin != normalize_origin(origin) or not _POSSIBLE_ORIGIN.fullmatch(origin):
                 message = (
                     f"No browser sends the origin {origin!r} of a CORS rule in bucket {name}. "
                     "Write it like https://app.example.com: in lower case, without a final slash, "

@@ -113,8 +113,8 @@ def find_ineffective_rules(name: str, properties: BucketProperties) -> Iterator[
         yield ChangeWarning(
             "no_effect",
             "lifecycle",
-            f"Bucket {name} has a period for old versions (keep_old), but versioning is not on, so "
-            "a replaced or deleted file is not kept. "
+            f"Bucket {name} has a period for old versions, but versioning is not on, so a "
+            "replaced or deleted file is not kept. "
             + advise_versioning(name, properties.conflicts),
         )
     index = _ExpiryIndex(expiries)
@@ -124,7 +124,7 @@ def find_ineffective_rules(name: str, properties: BucketProperties) -> Iterator[
             yield ChangeWarning(
                 "deletes_sooner",
                 "lifecycle",
-                f"In bucket {name}, the rule {expiry.rule_id!r} deletes {expiry.describe_files()} "
+                f"In bucket {name}, {_name_rule(expiry)} deletes {expiry.describe_files()} "
                 f"{expiry.describe_time()}, but {_name_rule(rival)} does so "
                 f"{rival.describe_time()}. The earlier one wins. To keep them longer, use rules "
                 "that do not overlap.",
@@ -146,8 +146,8 @@ def _overrides(wider: _Expiry, expiry: _Expiry) -> bool:
 
 
 def _name_rule(expiry: _Expiry) -> str:
-    is_keep_old = expiry.rule_id.startswith("old-versions-")
-    return "keep_old" if is_keep_old else f"the rule {expiry.rule_id!r}"
+    is_period = expiry.rule_id.startswith("old-versions-")
+    return "the period for old versions" if is_period else f"the rule {expiry.rule_id!r}"
 
 
 def _list_expiries(properties: BucketProperties) -> list[_Expiry]:

@@ -12,6 +12,11 @@ const ACTION_UNKNOWNS = ["the action", "the setting"];
 /** Return the report on a bucket, or `{error}`. */
 export const readAccess = bucket => get(`${pathOf(bucket)}/access`).catch(error => ({error: error.message}));
 
+/** Return the notice for a bucket that is being migrated, or nothing. */
+export const migrationNotice = ({migrating}) => (migrating
+  ? html`<p class="notice migrating">This bucket is being migrated from another store. It may be incomplete, and its files are read-only until an operator finishes the migration.</p>`
+  : nothing);
+
 /** Render a result of `readAccess`, which is null until loaded. */
 export function accessReport(report) {
   if (!report) return html`<p class="dim">Loading…</p>`;

@@ -1,10 +1,11 @@
 // Dialogs for creating and deleting buckets.
 import {html, nothing} from "./vendor/lit-html.js";
+import {openChange} from "./actions.js";
 import {get, pathOf, post, send} from "./api.js";
 import {properties, propertyFields} from "./bucket_properties.js";
-import {sendAndWarn} from "./change_warnings.js";
+import {showWarnings} from "./change_warnings.js";
 import {clientExamples} from "./client_examples.js";
-import {undoHint} from "./deleted_buckets.js";
+import {isRestorable, loadDeletedBuckets, undoHint} from "./deleted_buckets.js";
 import {openDialog} from "./dialog.js";
 import {closeFolder} from "./file_listing.js";
 import {linkTo, readable} from "./file_names.js";
@@ -20,64 +21,77 @@ const S3_PROPERTIES = {conflicts: "latest", quorum: "strict"};
 
 /** Open the New bucket dialog. `changed()` reloads the bucket list. */
 export function makeBucket(changed) {
-  openDialog({
+  const dialog = openDialog({
     title: "New bucket",
     button: "Create",
     isReady: ({name}) => Boolean(name),
-    content: ({fields}) => html`<label>Name <input name="name" required autofocus autocomplete="off"></label>
-      <label class="choice"><input type="checkbox" name="s3"><span><b>For S3 applications</b>
-        <span class="dim">Behaves as on Amazon S3: the last write wins, and conditional writes work.
-          Without this, concurrent writes are kept as siblings.</span></span></label>
+    content: ({fields: {name}}) => html`<label>Name <input name="name" required autofocus autocomplete="off"></label>
+      <p class="dim">${name && !S3_NAME.test(name) ? "S3 clients may not accept this name. They need" : "For S3 clients, use"}
+        3 to 63 lowercase letters, digits, dots and hyphens.</p>
+      ${isRestorable(name) ? html`<p class="notice" role="status">A deleted bucket has this name. It cannot be restored while the new one exists.</p>` : nothing}
       <label class="choice"><input type="checkbox" name="versions"><span><b>Keep old versions</b>
         <span class="dim">What is replaced or deleted can be restored for ${KEPT_DAYS} days.</span></span></label>
-      <details><summary>Replication</summary>${propertyFields({}, {onlyNumbers: Boolean(fields.s3)})}</details>`,
+      <details><summary>Replication</summary>
+        <p class="dim">The bucket is strict, as on Amazon S3: the last write wins, and conditional writes work.
+          Choose siblings only for an application that merges them.</p>${propertyFields(S3_PROPERTIES)}</details>`,
     act: async fields => {
-      if (fields.s3 && !S3_NAME.test(fields.name)) {
-        throw new Error("S3 does not accept this name. Use 3 to 63 lowercase letters, digits, dots and hyphens, such as my-uploads.");
+      const {name, versions, conflicts} = fields;
+      if (versions && conflicts !== "latest") throw new Error("A bucket cannot keep both old versions and siblings. Choose “last write wins”.");
+      const path = pathOf(name);
+      const response = await send("PUT", path, {body: JSON.stringify(properties({}, fields)), headers: {"Content-Type": "application/json"}})
+        .catch(error => (error.code === "bucket_exists" ? null : Promise.reject(error)));
+      // A PUT also succeeds for a bucket that exists with these properties, which may be somebody else's.
+      if (response?.status !== 201) throw new Error(`There is a bucket “${readable(name)}” already.`);
+      const {warnings = []} = await response.json();
+      const orWarn = (request, text) => request.catch(error => warnings.push({message: `The bucket was created, but ${text} ${error.message}`}));
+      if (versions) {
+        await orWarn(post(`${path}/settings`, {versioning: "on", old_versions: {days: KEPT_DAYS}}, "PUT"), "may not keep old versions. Switch them on in its settings.");
       }
-      // A PUT for a bucket that exists with these properties would succeed.
-      const known = (await get("v1/buckets")).buckets.some(({name}) => name === fields.name);
-      if (known) throw new Error(`There is a bucket “${readable(fields.name)}” already.`);
-      const path = pathOf(fields.name);
-      const implied = fields.s3 ? S3_PROPERTIES : fields.versions ? {conflicts: "latest"} : {};
-      await sendAndWarn("PUT", path, properties({}, {...fields, ...implied}));
-      if (fields.versions) await post(`${path}/settings`, {versioning: "on", old_versions: {days: KEPT_DAYS}}, "PUT");
       // The admin token created the bucket, so the user's key has no permission on it yet.
-      if (session.hasToken && session.key) await letKeyOwn(fields.name);
-      location.hash = linkTo(fields.name);
+      if (session.hasToken && session.key) await orWarn(letKeyOwn(name), "your key may not own it yet.");
+      location.hash = linkTo(name);
       await changed();
+      if (warnings.length) showWarnings(warnings);
     },
   });
+  loadDeletedBuckets().then(dialog.draw);
 }
 
 /** Make the user's key an owner of a bucket. That needs the admin token. */
 export const letKeyOwn = name => post(`${pathOf(name)}/keys/${encodeURIComponent(session.key.id)}`, {right: "owner"}, "PUT");
 
 /** Delete a bucket after confirmation. */
-export async function deleteBucket({name, objects, versions}, changed) {
-  const hasFiles = async () => (await get(`${pathOf(name)}/objects?limit=1`)).objects.length > 0;
-  // Unless the bucket is known to be empty, the user must type its name.
-  const isEmpty = !versions && !(await hasFiles().catch(() => true));
+export function deleteBucket(name, changed) {
+  let counts;
+  const read = async () => {
+    // The admin token may not list files.
+    const listed = get(`${pathOf(name)}/objects?limit=1`).catch(error => (error.status === 403 ? null : Promise.reject(error)));
+    const [bucket, page] = await Promise.all([get(pathOf(name)), listed, loadDeletedBuckets()]);
+    counts = bucket; // They are not compared, or a bucket that is in use could never be deleted.
+    // Unless the bucket is known to be empty, the user must type its name.
+    return {created: bucket.created, isEmpty: !bucket.versions && page?.objects.length === 0, hint: undoHint()};
+  };
   const shown = readable(name);
-  const files = objects > 1 ? `all ${count(objects)} files` : "all files";
-  const what = versions > objects ? `${files} and all old versions` : files;
-  openDialog({
-    title: html`Delete <bdi>${shown}</bdi>?`,
-    button: "Delete bucket",
-    isDangerous: true,
-    isReady: ({typed}) => isEmpty || typed === name || typed === shown,
-    content: () => (isEmpty
-      ? html`<p>The bucket is empty.</p>`
-      : html`<p>This deletes ${what} in it, on all nodes. ${undoHint()}</p>
-        <label>Type <b><bdi>${shown}</bdi></b> to confirm
-          <input name="typed" autofocus autocomplete="off"></label>`),
-    act: async () => {
-      if (isEmpty && (await hasFiles())) throw new Error("The bucket is no longer empty.");
-      await send("DELETE", `${pathOf(name)}?recursive=true`);
-      closeFolder();
-      location.hash = "#/files/";
-      await changed();
-    },
+  return openChange(read, ({isEmpty, hint}) => {
+    const {objects, versions} = counts;
+    const files = objects > 1 ? `all ${count(objects)} files` : "all files";
+    return {
+      title: html`Delete <bdi>${shown}</bdi>?`,
+      button: "Delete bucket",
+      isDangerous: true,
+      isReady: ({typed}) => isEmpty || typed === name || typed === shown,
+      content: () => (isEmpty
+        ? html`<p>The bucket is empty.</p>`
+        : html`<p>This deletes ${files}${versions > objects ? " and all old versions" : ""} in it, on all nodes. ${hint}</p>
+          <label>Type <b><bdi>${shown}</bdi></b> to confirm
+            <input name="typed" autofocus autocomplete="off"></label>`),
+      act: async () => {
+        await send("DELETE", `${pathOf(name)}?recursive=true`);
+        closeFolder();
+        location.hash = "#/files/";
+        await changed();
+      },
+    };
   });
 }
 

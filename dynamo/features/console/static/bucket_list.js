@@ -1,6 +1,8 @@
 // The bucket list, as a full table or as a sidebar.
 import {html, nothing} from "./vendor/lit-html.js";
+import {once} from "./actions.js";
 import {get} from "./api.js";
+import {migrationNotice} from "./bucket_access.js";
 import {redraw} from "./drawing.js";
 import {deleteBucket, makeBucket, showPrograms} from "./bucket_dialogs.js";
 import {showPermissions} from "./bucket_permissions.js";
@@ -30,6 +32,11 @@ export async function loadBuckets() {
 
 export const bucketNamed = name => buckets.list?.find(bucket => bucket.name === name);
 
+/** Return true if a bucket's files are read-only, because it is being migrated. */
+export const isMigrating = name => Boolean(bucketNamed(name)?.migrating);
+
+const migratingBadge = html`<span class="badge">migrating</span>`;
+
 /** Return the address of a bucket, or of the user's own folder in it if that is personal or their only one. */
 function entranceOf(name) {
   const folders = foldersIn(name);
@@ -39,7 +46,7 @@ function entranceOf(name) {
 /** Render the New bucket button, if the user may create buckets. */
 export function newBucketButton(text, kind) {
   if (!mayMakeBuckets()) return nothing;
-  return html`<button class=${kind} @click=${() => makeBucket(loadBuckets)}>${text}</button>`;
+  return html`<button class=${kind} @click=${once(() => makeBucket(loadBuckets))}>${text}</button>`;
 }
 
 /** Return the buckets that match the search text, and the search field. */
@@ -66,7 +73,7 @@ export function bucketList(open) {
     ${field}
     <ul>${found.map(bucket => html`<li>
       <a href=${entranceOf(bucket.name)} aria-current=${bucket.name === open ? "true" : "false"}>
-        <bdi class="cut">${readable(bucket.name)}</bdi>${isNearQuota(bucket) ? html`<span class="warn">${quotaShare(bucket)} full</span>`
+        <bdi class="cut">${readable(bucket.name)}</bdi>${bucket.migrating ? migratingBadge : isNearQuota(bucket) ? html`<span class="warn">${quotaShare(bucket)} full</span>`
           : html`<span class="dim">${bucket.bytes == null ? "" : size(bucket.bytes)}</span>`}</a></li>`)}
     </ul>${rest}
   </nav>`;
@@ -84,7 +91,7 @@ export function bucketTable() {
     <thead><tr><th>Name</th><th class="number count">Files</th><th class="number">Size</th>
       ${hasQuotas ? html`<th class="number quota">Quota</th>` : nothing}${isShared ? html`<th class="open-to">Open to</th>` : nothing}<th class="number wide">Created</th></tr></thead>
     <tbody>${found.map(bucket => html`<tr>
-      <th scope="row"><a href=${entranceOf(bucket.name)}><bdi>${readable(bucket.name)}</bdi></a></th>
+      <th scope="row"><a href=${entranceOf(bucket.name)}><bdi>${readable(bucket.name)}</bdi></a> ${bucket.migrating ? migratingBadge : nothing}</th>
       <td class="number" data-label="Files">${bucket.exact || !bucket.objects ? "" : "about "}${count(bucket.objects)}</td><td class="number" data-label="Size">${bucket.exact || !bucket.bytes ? "" : "about "}${size(bucket.bytes)}</td>
       ${hasQuotas ? quota(bucket) : nothing}${isShared ? openTo(bucket) : nothing}
       <td class="number wide dim">${day(bucket.created)}</td></tr>`)}</tbody>
@@ -108,6 +115,7 @@ export function bucketCard(name) {
   const hasKeys = session.client !== "everybody";
   return html`<section class="card bucket" aria-labelledby="bucket">
     <h2 id="bucket"><bdi>${readable(name)}</bdi></h2>
+    ${migrationNotice(bucket)}
     ${objects == null ? nothing : html`<p>${exact || !objects ? "" : "about "}${files(objects)}, ${size(bytes)}${versions > objects ? " with old versions" : ""}</p>`}
     ${hasQuota(bucket) ? html`<p class=${isNearQuota(bucket) ? "warn" : "dim"}>Quota: ${quotaUse(bucket)}.${isNearQuota(bucket) ? " Uploads beyond it are refused." : ""}</p>` : nothing}
     <p class="dim">${n ? `${n === 1 ? "One replica" : `${n} replicas`} of each file. ` : ""}
@@ -115,9 +123,9 @@ export function bucketCard(name) {
         : "Concurrent writes are kept as siblings."}</p>
     <div class="links">
       ${owns(name) ? html`<a class="button quiet" href="#/settings/${encodeURIComponent(name)}">Settings</a>` : nothing}
-      ${owns(name) && hasKeys ? html`<button class="quiet" @click=${() => showPermissions(name)}>Permissions</button>` : nothing}
+      ${owns(name) && hasKeys ? html`<button class="quiet" @click=${once(() => showPermissions(name, loadBuckets))}>Permissions</button>` : nothing}
       <button class="quiet" @click=${() => showPrograms(name)}>Use it from programs</button>
-      ${owns(name) ? html`<button class="quiet" @click=${() => deleteBucket(bucket, loadBuckets)}>Delete bucket</button>` : nothing}
+      ${owns(name) ? html`<button class="quiet" @click=${once(() => deleteBucket(name, loadBuckets))}>Delete bucket</button>` : nothing}
     </div>
   </section>`;
 }

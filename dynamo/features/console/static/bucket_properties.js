@@ -3,10 +3,10 @@ import {html, nothing} from "./vendor/lit-html.js";
 import {wholeField, wholeOf} from "./number_fields.js";
 
 /** Return the fields for a bucket's properties. An empty number means the cluster's default. */
-export function propertyFields({n, r, w, conflicts, quorum}, {onlyNumbers = false} = {}) {
+export function propertyFields({n, r, w, conflicts, quorum}) {
   const quorumSize = (name, label, value) => html`<label>${label}, or “quorum” for a majority
     <input name=${name} pattern="quorum|[1-9][0-9]{0,3}" title="Write a whole number above 0, or quorum."
-      placeholder="cluster default" .value=${value ?? ""}></label>`;
+      placeholder="cluster default" value=${value ?? ""}></label>`;
   const choice = (name, label, value, options) => html`<label>${label}
     <select name=${name}>${options.map(([key, text]) => html`
       <option value=${key} ?selected=${key === (value ?? "")}>${text}</option>`)}</select></label>`;
@@ -14,12 +14,11 @@ export function propertyFields({n, r, w, conflicts, quorum}, {onlyNumbers = fals
     <label>Replication factor (N) ${wholeField("n", n, "cluster default")}</label>
     ${quorumSize("w", "Write quorum (W)", w)}
     ${quorumSize("r", "Read quorum (R)", r)}
-    ${onlyNumbers ? nothing : html`
-      ${choice("conflicts", "Concurrent writes", conflicts, [
-        ["siblings", "keep them as siblings"], ["latest", "last write wins"]])}
-      ${choice("quorum", "If an owner is down", quorum, [
-        ["", "cluster default"], ["sloppy", "sloppy quorum: use a fallback node"],
-        ["strict", "strict quorum: count only owners"]])}`}`;
+    ${choice("conflicts", "Concurrent writes", conflicts, [
+      ["siblings", "keep them as siblings"], ["latest", "last write wins"]])}
+    ${choice("quorum", "If an owner is down", quorum, [
+      ["", "cluster default"], ["sloppy", "sloppy quorum: use a fallback node"],
+      ["strict", "strict quorum: count only owners"]])}`;
 }
 
 /** Return only the changed properties, so that concurrent changes to others are preserved. */

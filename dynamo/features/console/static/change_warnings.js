@@ -6,7 +6,7 @@ import {withSigns} from "./file_names.js";
 
 const HEADINGS = {
   deletes_sooner: "Deletes sooner", opens_more: "Opens access", lowers_redundancy: "Lowers redundancy",
-  weakens_protection: "Weakens protection", no_effect: "Has no effect", irreversible: "Permanent",
+  weakens_protection: "Weakens protection", no_effect: "Check this", irreversible: "Permanent",
   lacks_space: "Does not fit",
 };
 
@@ -21,14 +21,14 @@ export function confirmWarnings(warnings) {
     button: "Make the change",
     isDangerous: true,
     isReady: ({understood}) => !isPermanent || Boolean(understood),
-    content: () => html`${warningList(warnings)}
+    content: () => html`<p>Nothing has changed yet. This will hold after the change:</p>${warningList(warnings)}
       ${isPermanent ? html`<label class="choice"><input type="checkbox" name="understood"><span><b>I understand that this cannot be undone</b></span></label>` : nothing}`,
     act: confirm,
     closed: () => decline(new Error()),
   }));
 }
 
-const showWarnings = warnings => openDialog({title: "Saved, with a warning", content: () => warningList(warnings)});
+export const showWarnings = warnings => openDialog({title: "Saved, with a warning", content: () => warningList(warnings)});
 
 /** Show the warnings of a response that has no body. */
 export function showWarningHeader({headers}) {
@@ -43,20 +43,27 @@ export async function sendAndWarn(method, path, change, confirmed = []) {
   if (unseen.length) showWarnings(unseen);
 }
 
-async function confirmAndSend(method, path, buildChange) {
-  const {warnings = []} = await post(path, {...await buildChange(), dry_run: true}, method);
-  if (warnings.length) await confirmWarnings(warnings);
-  await sendAndWarn(method, path, await buildChange(), warnings);
-}
-
 /** Get the settings that `only` names. */
 export const getSettings = (name, only) => get(`${pathOf(name)}/settings?only=${only}`);
 
-export const putSettings = (bucket, settings) => confirmAndSend("PUT", `${pathOf(bucket.name)}/settings`, () => settings);
-export const changeProperties = (bucket, properties) => confirmAndSend("PATCH", pathOf(bucket.name), () => properties);
-
-/** Edit a list of rules. It is read again after the confirmation, to preserve concurrent changes. */
-export function editRules(bucket, name, edit) {
-  const path = `${pathOf(bucket.name)}/settings`;
-  return confirmAndSend("PUT", path, async () => ({[name]: edit((await getSettings(bucket.name, name))[name])}));
+/** Return the functions that change a bucket. `requireUnchanged()` throws if others changed it during a confirmation. */
+export function bucketEditor(name, requireUnchanged) {
+  const confirm = async warnings => {
+    if (!warnings.length) return;
+    await confirmWarnings(warnings);
+    await requireUnchanged();
+  };
+  const route = (method, path) => ({
+    /** Throw if the node would refuse the change. Otherwise return its warnings. */
+    check: async change => (await post(path, {...change, dry_run: true}, method)).warnings ?? [],
+    send: (change, confirmed) => sendAndWarn(method, path, change, confirmed),
+  });
+  const [settings, properties] = [route("PUT", `${pathOf(name)}/settings`), route("PATCH", pathOf(name))];
+  const confirmAndSend = ({check, send}) => async change => {
+    if (!Object.keys(change).length) return;
+    const warnings = await check(change);
+    await confirm(warnings);
+    await send(change, warnings);
+  };
+  return {confirm, settings, properties, putSettings: confirmAndSend(settings), changeProperties: confirmAndSend(properties)};
 }

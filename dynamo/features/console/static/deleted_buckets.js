@@ -1,5 +1,6 @@
 // The deleted buckets that can still be restored.
 import {html, nothing} from "./vendor/lit-html.js";
+import {once} from "./actions.js";
 import {get, send} from "./api.js";
 import {openDialog} from "./dialog.js";
 import {readable} from "./file_names.js";
@@ -15,6 +16,9 @@ let retained = null;
 export async function loadDeletedBuckets() {
   retained = seesCluster() ? await get(PATH).catch(() => null) : null;
 }
+
+/** Return true if a deleted bucket of this name can still be restored, as far as the user may know. */
+export const isRestorable = name => Boolean(retained?.buckets.some(bucket => bucket.name === name));
 
 /** Return a sentence that says whether the deletion of a bucket can be undone. */
 export function undoHint() {
@@ -32,10 +36,8 @@ function confirmAction({name, id}, action, changed) {
     isDangerous: isPurge,
     content: () => html`<p>${isPurge ? "This frees all its files. It cannot be undone."
       : "The bucket returns with its files, settings and permissions. Its name must be free."}</p>`,
-    act: async () => {
-      await send("POST", `${PATH}/${encodeURIComponent(name)}/${action}?id=${id}`);
-      await changed();
-    },
+    // The id makes the request fail if somebody has restored or purged the bucket meanwhile.
+    act: () => send("POST", `${PATH}/${encodeURIComponent(name)}/${action}?id=${id}`).finally(changed),
   });
 }
 
@@ -48,7 +50,7 @@ export function deletedBucketsCard(changed) {
     <tbody>${retained.buckets.slice(0, SHOWN).map(bucket => html`<tr>
       <th scope="row"><bdi>${readable(bucket.name)}</bdi></th><td class="number">${size(bucket.bytes)}</td>
       <td class="number wide dim" data-label="Deleted">${time(bucket.deleted)}</td><td class="number wide dim" data-label="Kept until">${time(bucket.expires)}</td>
-      ${managesCluster() ? html`<td class="number"><button class="quiet" @click=${() => confirmAction(bucket, "undelete", changed)}>Restore</button>
-        <button class="quiet" @click=${() => confirmAction(bucket, "purge", changed)}>Purge</button></td>` : nothing}</tr>`)}</tbody>
+      ${managesCluster() ? html`<td class="number"><button class="quiet" @click=${once(() => confirmAction(bucket, "undelete", changed))}>Restore</button>
+        <button class="quiet" @click=${once(() => confirmAction(bucket, "purge", changed))}>Purge</button></td>` : nothing}</tr>`)}</tbody>
   </table>${retained.buckets.length > SHOWN ? html`<p class="dim"><code>dynamo bucket ls --deleted</code> lists the rest.</p>` : nothing}</section>`;
 }

@@ -60,10 +60,10 @@ export function deliveriesCard() {
   </section>`;
 }
 
-/** Return the list of one bucket's deliveries of a kind, or nothing if it has none. */
-export function deliveriesOf(bucket, kind) {
+/** Return the list of one bucket's deliveries of a kind, or nothing if it has none. `mirrors` supply the prefixes. */
+export function deliveriesOf(bucket, kind, mirrors = []) {
   const all = follow(`${pathOf(bucket)}/deliveries`).filter(each => each.kind === kind);
-  return all.length ? list(all) : nothing;
+  return all.length ? list(all.map(each => ({...each, prefix: mirrors.find(({id}) => id === each.mirror)?.prefix}))) : nothing;
 }
 
 /** Reload at the next render, after a webhook or mirror was added or removed. */
@@ -74,13 +74,15 @@ export function askAgain() {
 const list = deliveries => html`<ul class="deliveries">${deliveries.map(item)}</ul>
   ${known.error ? html`<p class="warn">This may be out of date. ${known.error.message}</p>` : nothing}`;
 
-function item(delivery) {
-  const {bucket, kind, target, title, address, state, refused} = delivery;
+function item(delivery, _, all) {
+  const {bucket, kind, target, title, address, state, refused, mirror, prefix} = delivery;
+  const hasTwin = mirror && all.some(each => each !== delivery && each.bucket === bucket && each.target === target);
+  const scope = prefix ? `for “${readable(prefix)}”` : prefix === undefined && hasTwin ? `(mirror ${readable(mirror)})` : "";
   const from = html`<a href=${`#/settings/${encodeURIComponent(bucket)}`}><bdi>${readable(bucket)}</bdi></a>`;
   const to = html`<b><bdi>${readable(title || target)}</bdi></b>`;
   return html`<li><i class=${`state ${refused ? "full" : DOTS[state]}`}></i><div>
     <p>${kind === "copy" ? html`${from} is mirrored to ${to}` : html`${from} sends its events to the webhook ${to}`}
-      <bdi class="dim">${readable(address)}</bdi></p>
+      <bdi class="dim">${readable(address)}</bdi> <bdi>${scope}</bdi></p>
     <p class="dim">${progress(delivery)}</p>
     ${failures(delivery).map(text => html`<p class="warn">${text}</p>`)}
     ${delivery.held ? holding(delivery) : nothing}</div></li>`;

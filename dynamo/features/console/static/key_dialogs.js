@@ -1,12 +1,12 @@
 // Dialogs for creating, rotating and revoking access keys.
 import {html, nothing} from "./vendor/lit-html.js";
-import {pathOf, post, send} from "./api.js";
+import {get, pathOf, post, send} from "./api.js";
 import {clientExamples} from "./client_examples.js";
 import {copyButton} from "./copy_button.js";
 import {openDialog} from "./dialog.js";
 import {readable} from "./file_names.js";
 import {names} from "./format.js";
-import {accountsChoice, changeAccounts, nameAccounts} from "./service_accounts.js";
+import {accountsChoice, changeAccounts, nameAccounts, openKeyChange} from "./service_accounts.js";
 import {logIn, session} from "./session.js";
 
 const DAY_MS = 86400000;
@@ -18,7 +18,8 @@ export const OBSERVES = "It may observe the cluster: its state and audit log, wi
 const options = list => list.map(([value, text]) => html`<option value=${value}>${text}</option>`);
 
 /** Prompt for a name and permissions, create the key, and show its secret. */
-export function makeKey(buckets, keys, changed) {
+export async function makeKey(changed) {
+  const buckets = (await get("v1/buckets")).buckets.map(({name}) => name);
   openDialog({
     title: "New key",
     button: "Create key",
@@ -35,6 +36,8 @@ export function makeKey(buckets, keys, changed) {
         <label>Secret <input name="secret" type="password" autocomplete="new-password" placeholder="random"></label>
         <label class="check"><input type="checkbox" name="reuses_id"> Reuse the id of a revoked key, and inherit its buckets</label></details>`,
     act: async ({name, bucket, may = "read write", makes, observes, ends, key_id: id, secret, reuses_id: reusesId}) => {
+      const {keys} = await get("v1/keys");
+      if (keys.some(key => key.id === id.trim())) throw new Error("A key has this id already. Choose another one.");
       if (keys.some(key => key.name === name.trim())) throw new Error("A key has this name already. Choose another one.");
       const expires = ends ? new Date(Date.now() + ends * DAY_MS).toISOString() : null;
       const key = await post("v1/keys", {name: name.trim(), expires, create_buckets: Boolean(makes), ...observes && {observe: true}, id: id.trim() || null, secret: secret || null, reuse_id: Boolean(reusesId)});
@@ -42,7 +45,7 @@ export function makeKey(buckets, keys, changed) {
       try {
         for (const right of bucket ? may.split(" ") : []) await post(`${pathOf(bucket)}/keys/${encodeURIComponent(key.id)}`, {right}, "PUT");
       } catch (failed) {
-        error = `The key was created, but has no permissions on ${bucket}: ${failed.message}`;
+        error = `The key was created, but may lack permissions on ${bucket}: ${failed.message}`;
       }
       changed();
       showSecret(key, bucket, error);
@@ -65,8 +68,8 @@ function showSecret(key, bucket, error) {
 }
 
 /** Rotate a key's secret after confirmation, and show the new one. */
-export function askToRotate(key, accounts) {
-  openDialog({
+export function askToRotate(keyId) {
+  return openKeyChange(keyId, (key, accounts) => ({
     title: html`A new secret for <bdi>${readable(key.name || key.id)}</bdi>?`,
     button: "Rotate secret",
     isDangerous: true,
@@ -75,17 +78,18 @@ export function askToRotate(key, accounts) {
       <label>The old secret and its presigned URLs expire <select name="overlap" autofocus>${options(OVERLAPS)}</select></label>`,
     act: async ({overlap}) => {
       const made = await post(`v1/keys/${encodeURIComponent(key.id)}/rotate`, {overlap: Number(overlap)});
-      if (session.key?.id === key.id) await logIn({key: `${key.id}.${made.secret}`});
-      showSecret(made, made.rights[0]?.bucket, "");
+      // The secret cannot be fetched again, so no failure may hide it.
+      const error = session.key?.id === key.id && await logIn({key: `${key.id}.${made.secret}`}).catch(failed => `Log in again with the new secret. ${failed.message}`);
+      showSecret(made, made.rights[0]?.bucket, error);
     },
-  });
+  }));
 }
 
 /** Revoke a key after confirmation. `done(message)` reports which nodes already reject it. */
-export function askToRevoke(key, accounts, done) {
+export function askToRevoke(keyId, done) {
   const revoke = ({id}) => send("DELETE", `v1/keys/${encodeURIComponent(id)}`);
   const revokeIfPresent = account => revoke(account).catch(error => (error.status === 404 ? null : Promise.reject(error)));
-  openDialog({
+  return openKeyChange(keyId, (key, accounts) => ({
     title: html`Revoke ${key.name || key.id}?`,
     button: "Revoke",
     isDangerous: true,
@@ -98,7 +102,7 @@ export function askToRevoke(key, accounts, done) {
       const ofAccounts = accounts.length ? ` Its service accounts are ${includesAccounts ? "revoked too" : "not revoked"}: ${nameAccounts(accounts)}.` : "";
       await done(`${key.name || key.id} is revoked. ${refusedBy(told)}${ofAccounts}`);
     },
-  });
+  }));
 }
 
 function refusedBy({known_to: known = [], unknown_to: unknown = []}) {

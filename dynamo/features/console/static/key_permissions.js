@@ -1,5 +1,6 @@
 // A key's permissions on each bucket, as a table of checkboxes.
 import {html, nothing} from "./vendor/lit-html.js";
+import {once} from "./actions.js";
 import {pathOf, send} from "./api.js";
 import {sendAndWarn} from "./change_warnings.js";
 import {redraw} from "./drawing.js";
@@ -12,7 +13,13 @@ const WORDS = {read: "Read", write: "Write", owner: "Own"};
 /** The maximum number of buckets shown. Above it, a search field appears. */
 const SHOWN = 30;
 
-const state = {begin: "", error: "", isBusy: false};
+const state = {begin: ""};
+
+/** Return a listener that leaves its control as it is. A box then changes only when the node reports the new state. */
+export const onceWithoutDefault = action => event => {
+  event.preventDefault();
+  return once(action)(event);
+};
 
 /** Render the permissions of a key, which has its service `accounts`. `changed()` reloads the keys after each change. */
 export function keyPermissions(key, buckets, changed) {
@@ -24,11 +31,10 @@ export function keyPermissions(key, buckets, changed) {
     redraw();
   };
   return html`
-    ${buckets.length > SHOWN ? html`<input type="search" placeholder="Find a bucket" aria-label="Find a bucket" @input=${find}>` : nothing}
+    ${buckets.length > SHOWN ? html`<input type="search" placeholder="Find a bucket" aria-label="Find a bucket" .value=${state.begin} @input=${find}>` : nothing}
     <table class="rights"><thead><tr><th>Bucket</th>${RIGHTS.map(right => html`<th>${WORDS[right]}</th>`)}</tr></thead>
       <tbody>${places.map(place => row(key, place, changed))}</tbody></table>
     ${found.length > SHOWN ? html`<p class="dim">and ${count(found.length - SHOWN)} more buckets</p>` : nothing}
-    ${state.error ? html`<p class="notice bad" role="alert">${state.error}</p>` : nothing}
     ${buckets.length ? folderForm(key, buckets, changed) : html`<p class="dim">There are no buckets yet.</p>`}`;
 }
 
@@ -47,8 +53,8 @@ function row(key, {bucket, prefix}, changed) {
   const box = right => {
     const isImplied = (right !== "owner" && held.includes("owner")) || everywhere.includes(right) || everywhere.includes("owner");
     return html`<td>${right === "owner" && prefix ? nothing : html`<input type="checkbox" aria-label="${WORDS[right]} ${place}"
-      .checked=${isImplied || held.includes(right)} ?disabled=${isImplied || state.isBusy}
-      @change=${event => change(key, {bucket, right, prefix}, event.target.checked, changed)}>`}</td>`;
+      .checked=${isImplied || held.includes(right)} ?disabled=${isImplied}
+      @click=${onceWithoutDefault(() => change(key, {bucket, right, prefix}, !held.includes(right), changed))}>`}</td>`;
   };
   return html`<tr><th scope="row">${bucket === null ? html`<i>${place}</i>` : html`<bdi>${place}</bdi>`}</th>${RIGHTS.map(box)}</tr>`;
 }
@@ -63,30 +69,28 @@ export const putGrant = (path, {right, prefix, raw}) =>
 
 /** Render the form that grants a permission on a prefix. */
 function folderForm(key, buckets, changed) {
-  const submit = event => {
-    event.preventDefault();
-    change(key, Object.fromEntries(new FormData(event.target)), true, changed).then(() => state.error || event.target.reset());
-  };
+  const submit = onceWithoutDefault(async ({target: form}) => {
+    await change(key, Object.fromEntries(new FormData(form)), true, changed);
+    form.reset();
+  });
   return html`<details><summary>Only files in a folder</summary><form class="folder-right" @submit=${submit}>
     <select name="bucket" aria-label="Bucket">${buckets.map(name => html`<option>${name}</option>`)}</select>
     <input name="prefix" required placeholder="2026/" aria-label="Prefix">
     <select name="right" aria-label="Permission"><option value="read">Read</option><option value="write">Write</option></select>
-    <button ?disabled=${state.isBusy}>Allow</button>${rawPrefixChoice()}</form></details>`;
+    <button>Allow</button>${rawPrefixChoice()}</form></details>`;
 }
 
 /** Grant or revoke a permission. */
 async function change(key, {bucket, right, prefix, raw}, isGiven, changed) {
-  Object.assign(state, {error: "", isBusy: true});
-  redraw();
   const pathOfGrants = id => (bucket === null ? `v1/keys/${encodeURIComponent(id)}/rights` : `${pathOf(bucket)}/keys/${encodeURIComponent(id)}`);
   const take = id => send("DELETE", `${pathOfGrants(id)}?${new URLSearchParams({right, prefix: prefix ?? ""})}`);
   try {
     if (isGiven) await putGrant(pathOfGrants(key.id), {right, prefix, raw});
     else await take(key.id).then(() => offerToTakeGrant(key.accounts, take, changed));
   } catch (error) {
-    state.error = error.message;
+    // The user may have opened another key by now.
+    throw new Error(`The permissions of ${readable(key.name || key.id)} may be unchanged. ${error.message}`, {cause: error});
+  } finally {
+    await changed();
   }
-  await changed();
-  state.isBusy = false;
-  redraw();
 }

@@ -1,19 +1,21 @@
 // The Keys page: the access keys of the cluster, and what each of them may do.
 import {html, nothing} from "./vendor/lit-html.js";
+import {once} from "./actions.js";
 import {get, post} from "./api.js";
 import {redraw} from "./drawing.js";
 import {day, names} from "./format.js";
 import {OBSERVES, askToRevoke, askToRotate, makeKey} from "./key_dialogs.js";
 import {keyPolicy} from "./key_policy.js";
-import {keyPermissions} from "./key_permissions.js";
+import {keyPermissions, onceWithoutDefault} from "./key_permissions.js";
 import {accountLabel, accountsOf, nameAccounts} from "./service_accounts.js";
 
 export const title = "Keys";
 const ASK_MS = 10000;
 let timer = 0;
+let latestRead = 0;
 
 /** The keys and the bucket names, null until loaded. */
-const known = {keys: null, buckets: null, silent: [], error: "", told: ""};
+const known = {number: 0, keys: null, buckets: null, silent: [], error: "", told: ""};
 
 export function enter() {
   read();
@@ -26,9 +28,11 @@ export function leave() {
 }
 
 async function read() {
+  const number = (latestRead += 1);
   try {
     const [{keys, silent = []}, {buckets}] = await Promise.all([get("v1/keys"), get("v1/buckets")]);
-    Object.assign(known, {keys, silent, buckets: buckets.map(({name}) => name), error: ""});
+    if (number < known.number) return; // A later read has answered sooner.
+    Object.assign(known, {number, keys, silent, buckets: buckets.map(({name}) => name), error: ""});
   } catch (error) {
     known.error = error.message;
   }
@@ -39,7 +43,7 @@ async function read() {
 export function show([open]) {
   const {keys, silent, error, told} = known;
   const chosen = keys?.find(key => key.id === open);
-  return html`<div class="title"><h1 tabindex="-1">Keys</h1><button class="main" ?disabled=${!known.buckets} @click=${() => makeKey(known.buckets, known.keys, read)}>New key</button></div>
+  return html`<div class="title"><h1 tabindex="-1">Keys</h1><button class="main" ?disabled=${!known.buckets} @click=${once(() => makeKey(read))}>New key</button></div>
     ${error ? html`<p class="card notice bad" role="alert">${error}</p>` : nothing}
     <p class="card notice well" role="status" ?hidden=${!told}>${told}</p>
     ${keys || error ? nothing : html`<p class="card empty late dim" role="status">Loading the keys…</p>`}
@@ -106,17 +110,7 @@ function sumUp({rights, in_all_buckets: everywhere, create_buckets: makes, obser
   return said.length ? said.join(", ") : html`<span class="dim">nothing yet</span>`;
 }
 
-/** Change the permission to observe. The checkbox changes only when the node reports the new state. */
-async function setObserve(event, {id, observe}) {
-  event.preventDefault();
-  try {
-    await post(`v1/keys/${encodeURIComponent(id)}/observe`, {observe: !observe}, "PUT");
-    await read();
-  } catch (error) {
-    known.error = error.message;
-    redraw();
-  }
-}
+const toggleObserve = ({id, observe}) => post(`v1/keys/${encodeURIComponent(id)}/observe`, {observe: !observe}, "PUT").finally(read);
 
 function details(key) {
   const accounts = accountsOf(key.id, known.keys);
@@ -133,9 +127,9 @@ function details(key) {
       <div><dt>Creates buckets</dt><dd>${key.create_buckets ? "yes, and owns them" : key.policy ? "if its policy allows it" : "no"}</dd></div>
       <div><dt>Expires</dt><dd>${ends(key)}</dd></div>
       <div><dt>Last used</dt><dd>${lastUse(key)}</dd></div></dl>
-    <label class="check"><input type="checkbox" .checked=${Boolean(key.observe)} @click=${event => setObserve(event, key)}> ${OBSERVES}</label>
+    <label class="check"><input type="checkbox" .checked=${Boolean(key.observe)} @click=${onceWithoutDefault(() => toggleObserve(key))}> ${OBSERVES}</label>
     ${keyPermissions({...key, accounts}, known.buckets ?? [], read)}
-    ${keyPolicy(key, accounts, read)}
-    <div class="links"><button @click=${() => askToRotate(key, accounts)}>New secret…</button><button @click=${() => askToRevoke(key, accounts, revoked)}>Revoke…</button></div>
+    ${keyPolicy(key, read)}
+    <div class="links"><button @click=${once(() => askToRotate(key.id))}>New secret…</button><button @click=${once(() => askToRevoke(key.id, revoked))}>Revoke…</button></div>
   </section>`;
 }

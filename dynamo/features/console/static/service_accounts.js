@@ -1,9 +1,20 @@
 // The service accounts of a user from MinIO. Each is a key of its own, which a change of the user does not reach.
 import {html, nothing} from "./vendor/lit-html.js";
+import {openChange} from "./actions.js";
+import {get} from "./api.js";
 import {openDialog} from "./dialog.js";
 import {readable} from "./file_names.js";
 
 export const accountsOf = (user, keys) => keys.filter(key => key.service_account?.user === user);
+
+/** Open the dialog that `describe(key, accounts)` returns, and ask again if the key's policy or its accounts change. */
+export const openKeyChange = (id, describe) => openChange(async () => {
+  const {keys} = await get("v1/keys");
+  const key = keys.find(each => each.id === id);
+  if (!key) throw new Error("This key has been revoked meanwhile.");
+  const {name, policy} = key;
+  return {key: {id, name, policy}, accounts: accountsOf(id, keys).map(each => ({id: each.id, service_account: each.service_account}))};
+}, ({key, accounts}) => describe(key, accounts));
 
 /** Return the user and the name of a key or a bucket's client, if it is a service account. */
 export const accountLabel = ({service_account: account}) => (account

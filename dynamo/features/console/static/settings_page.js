@@ -1,20 +1,23 @@
 // The settings of a bucket. Each is a sentence, with a button that changes it.
 import {html, nothing} from "./vendor/lit-html.js";
+import {once} from "./actions.js";
 import {get, pathOf} from "./api.js";
-import {accessReport, readAccess} from "./bucket_access.js";
+import {accessReport, migrationNotice, readAccess} from "./bucket_access.js";
 import {showPermissions} from "./bucket_permissions.js";
-import {getSettings} from "./change_warnings.js";
 import {s3Address} from "./client_examples.js";
 import {askAgain, deliveriesOf} from "./deliveries.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {linkTo, readable} from "./file_names.js";
 import {count, days, names, size} from "./format.js";
+import {editMirror, readMirrors, removeMirror} from "./mirror_dialogs.js";
 import {policyText} from "./policy_text.js";
 import {MODES} from "./retention_fields.js";
+import {addExpiry, addSite, filesOf, removeRule} from "./rule_dialogs.js";
 import {owns, session} from "./session.js";
+import {readBucket} from "./setting_dialog.js";
 import * as change from "./settings_dialogs.js";
-import {addMirror, addWebhook, removeMirror, removeWebhook} from "./target_dialogs.js";
+import {addWebhook, describeWebhookRule, readWebhooks, removeWebhook} from "./target_dialogs.js";
 
 export const title = "Settings";
 const FOLLOW_MS = 5000;
@@ -22,66 +25,69 @@ const FOLLOW_MS = 5000;
 /** `bucket` combines the properties and the settings. It is null until loaded. */
 let known = {name: null};
 
+let timer = 0;
+
+export function enter() {
+  timer = setInterval(() => document.hidden || known.reads || read(), FOLLOW_MS);
+  addEventListener("focus", read);
+}
+
 export function leave() {
   known = {name: null};
+  clearInterval(timer);
+  removeEventListener("focus", read);
 }
+
+const unlessDenied = error => (error.code === "access_denied" ? null : Promise.reject(error));
 
 async function read() {
   const mine = known;
+  if (mine.name === null) return;
+  const number = (mine.latest += 1);
+  mine.reads += 1;
   try {
-    const path = pathOf(mine.name);
-    // A policy may deny the owner the webhooks. The other settings are still shown.
-    const [properties, settings, webhooks, {mirrors}, code] = await Promise.all([
-      get(path), getSettings(mine.name, "readable"), get(`${path}/webhooks`).catch(() => null), readMirrors(), readCode(mine)]);
-    Object.assign(mine, {bucket: {...properties, ...settings, code, webhooks, mirrors: mirrors?.filter(({bucket}) => bucket === mine.name)}, error: ""});
-    askAgain();
-    readClients(mine);
+    // A policy may deny the owner some parts. The other settings are still shown.
+    const [bucket, webhooks, mirrors, code] = await Promise.all([readBucket(mine.name), readWebhooks(mine.name).catch(unlessDenied),
+      readMirrors(mine.name).catch(unlessDenied), get(`${pathOf(mine.name)}/code`).catch(() => mine.bucket?.code ?? null)]);
+    if (number !== mine.latest) return;
+    Object.assign(mine, {bucket: {...bucket, code, webhooks, mirrors, access: mine.bucket?.access}, error: ""});
+    redraw();
+    // With many keys this takes a while, so the settings do not wait for it.
+    const access = await readAccess(mine.name);
+    if (number === mine.latest) mine.bucket.access = access;
   } catch (error) {
+    if (number !== mine.latest) return;
     Object.assign(mine, {error: error.message, isDenied: error.code === "access_denied"});
-    if (mine.isDenied) mine.bucket = null;
+    if (mine.isDenied || error.status === 404) mine.bucket = null;
+  } finally {
+    mine.reads -= 1;
+    redraw();
   }
-  redraw();
+}
+
+/** Reload the page after an action of the user. */
+async function reload() {
+  askAgain();
+  await read();
   keepFocus();
 }
 
-const readMirrors = () => get("v1/mirrors").catch(error => (error.code === "access_denied" ? {} : Promise.reject(error)));
-
-/** Load who can use the bucket. With many keys that takes a while, so the settings do not wait for it. */
-async function readClients(mine) {
-  const {bucket} = mine;
-  bucket.access = await readAccess(mine.name);
-  redraw();
-}
-
-/**
- * Return the bucket's erasure coding status, or null if unsupported. Keep polling while it is
- * enabled.
- */
-async function readCode(mine) {
-  const code = await get(`${pathOf(mine.name)}/code`).catch(() => mine.bucket?.code ?? null);
-  clearTimeout(mine.timer);
-  if (code?.checking || (code && code.code !== "off")) {
-    mine.timer = setTimeout(async () => {
-      if (mine !== known || !mine.bucket) return;
-      mine.bucket.code = await readCode(mine);
-      redraw();
-    }, FOLLOW_MS);
-  }
-  return code;
-}
+/** Return the listener of a button that opens a dialog. */
+const opens = (open, ...more) => once(() => open(known.name, reload, ...more));
 
 export function show([name = ""]) {
   if (name !== known.name) {
-    known = {name, bucket: null, error: ""};
+    known = {name, bucket: null, error: "", latest: 0, reads: 0};
     read();
   }
   const {bucket, error, isDenied} = known;
   return html`<div class="files settings">
     <div class="row head"><h1 class="crumbs" tabindex="-1"><a href="#/files/">Files</a><span class="dim">/</span>
       <a href=${linkTo(name)}><bdi>${readable(name)}</bdi></a><span class="dim">/</span><b>Settings</b></h1></div>
-    ${error ? html`<p class="notice bad" role="alert">${error} <button @click=${read}>Try again</button></p>` : nothing}
+    ${error ? html`<p class="notice bad" role="alert">${error} <button @click=${once(reload)}>Try again</button></p>` : nothing}
     ${error && isDenied && owns(name) ? html`<p class="empty">If the bucket's policy has locked you out, you can still remove it.<br>
-      <button @click=${() => change.removePolicy({name}, read)}>Remove the policy…</button></p>` : nothing}
+      <button @click=${opens(change.removePolicy)}>Remove the policy…</button></p>` : nothing}
+    ${bucket ? migrationNotice(bucket) : nothing}
     ${bucket ? html`<div class="card">${[versions, objectLock, expiry, quota, openness, policy, clients, website, sites, encryption, copies, erasureCode, webhooks, mirrors].map(part => showIfReadable(part, bucket))}</div>`
       : error ? nothing : html`<p class="card empty late dim" role="status">Loading the settings…</p>`}
   </div>`;
@@ -108,25 +114,35 @@ function setting({name, term, state, isOn, button = "Change…", open}, text) {
   return html`<section class="setting" aria-label=${name}>
     <div><h2>${name}</h2><span class="dim">${term}</span></div>
     <div>${state ? html`<p><b class="setting-state ${isOn ? "on" : ""}">${state}</b></p>` : nothing}${text}</div>
-    ${open ? html`<button aria-label="${name}: ${button}" @click=${() => open(known.bucket, read)}>${button}</button>` : nothing}
+    ${open ? html`<button aria-label="${name}: ${button}" @click=${opens(open)}>${button}</button>` : nothing}
   </section>`;
 }
 
 const explained = text => html`<p class="dim">${text}</p>`;
 
-const rule = (text, label, remove, what = "the rule for") => html`<li class="row"><span class="wrap">${text}</span>
-  <button class="quiet" aria-label="Remove ${what} ${label}" @click=${remove}>Remove</button></li>`;
+const rule = (text, label, remove, edit) => html`<li class="row"><span class="wrap">${text}</span><span class="links">
+  ${edit ? html`<button class="quiet" aria-label="Edit ${label}" @click=${edit}>Edit</button>` : nothing}
+  <button class="quiet" aria-label="Remove ${label}" @click=${remove}>Remove</button></span></li>`;
 
-function versions({versioning, old_versions: old, other_rules: others}) {
-  const stay = old ? `Old versions are removed after ${days(old.days)}${old.kept ? `, except the newest ${count(old.kept)} of each file` : ""}.`
-    : !others ? "" : `Old versions stay${others.length ? ", unless a lifecycle rule removes them" : " for ever"}.`;
+/** Return a rule of the setting `field`, with its button. */
+const settingRule = (field, each, words, label) =>
+  rule(words, `the rule for ${label}`, opens(name => removeRule(name, field, each, words, reload)));
+
+function versions(bucket) {
+  const {versioning, old_versions: old} = bucket;
+  const others = change.otherPeriods(bucket);
+  const isOverridden = old && others.some(({isForAll, days: period, kept}) => isForAll && period < old.days && kept <= (old.kept ?? 0));
+  const own = isOverridden ? `So the bucket's own period of ${days(old.days)} has no effect.`
+    : old ? `${others.length ? "Any others" : "Old versions"} are removed ${change.periodWords(old.days, old.kept)}.`
+      : old === null && !others.length ? "Old versions stay for ever." : "";
+  const stay = `${change.describeOtherPeriods(bucket)} ${own}`;
   const [state, text] = {
     off: ["Off", "Overwritten and deleted files cannot be restored."],
     on: ["On", `What is replaced or deleted can be restored. ${stay}`],
     paused: ["Paused", `Changes create no new old versions. ${stay}`],
   }[versioning];
   return setting({name: "Old versions", term: "Versioning", state, isOn: versioning === "on",
-    button: versioning === "on" ? "Change…" : "Switch on…", open: change.versioning}, explained(text));
+    button: versioning === "off" ? "Switch on…" : "Change…", open: change.versioning}, explained(text));
 }
 
 function objectLock({locks, default_retention: retention, conflicts}) {
@@ -148,20 +164,20 @@ function policy(bucket) {
   if (!bucket.policy) return setting({...head, state: "None", button: "Set…", open: change.editPolicy}, explained("A policy can allow or deny single actions, also by prefix or condition."));
   const state = session.client === "everybody" ? "Not enforced, because access control is off" : "Set";
   return setting({...head, state, button: "Edit…", open: change.editPolicy}, html`${policyText(bucket.policy)}
-    <button class="quiet" @click=${() => change.removePolicy(bucket, read)}>Remove the policy…</button>`);
+    <button class="quiet" @click=${opens(change.removePolicy)}>Remove the policy…</button>`);
 }
 
-function clients({name, access}) {
-  const open = session.client !== "everybody" && !access?.error && (() => showPermissions(name, read));
+function clients({access}) {
+  const open = session.client !== "everybody" && !access?.error && showPermissions;
   return setting({name: "Who can use this bucket", term: "Grants and policies together", button: "Grants…", open}, accessReport(access));
 }
 
 function expiry(bucket) {
   const {expiry: rules, other_rules: others} = bucket;
   const state = rules.length ? "Files are deleted by their age" : others.length ? "As the lifecycle rules say" : "Files stay until somebody deletes them";
-  return setting({name: "Expiry", term: "Lifecycle rules", state, isOn: rules.length, button: "Add a rule…", open: change.addExpiry}, html`
-    <ul>${rules.map(each => rule(html`${change.filesOf(each.prefix)}: ${days(each.days)} after they were written`,
-      readable(each.prefix) || "all files", () => change.removeRule(bucket, "expiry", each, read)))}</ul>
+  return setting({name: "Expiry", term: "Lifecycle rules", state, isOn: rules.length, button: "Add a rule…", open: addExpiry}, html`
+    <ul>${rules.map(each => settingRule("expiry", each, html`${filesOf(each.prefix)}: ${days(each.days)} after they were written`,
+      readable(each.prefix) || "all files"))}</ul>
     ${others.length ? explained(`To change these further rules, use “dynamo apply” or an S3 client: ${names(others.map(readable))}.`) : nothing}`);
 }
 
@@ -222,14 +238,14 @@ function sites(bucket) {
   const {cors} = bucket;
   const origins = each => each.origins.map(origin => (origin === "*" ? "Every site" : readable(origin))).join(", ");
   return setting({name: "Other web sites", term: "CORS", state: cors.length ? "Some sites may use the files" : "No other site may use the files",
-    isOn: cors.length, button: "Allow a site…", open: change.addSite}, html`
-    <ul>${cors.map(each => rule(html`<bdi>${origins(each)}</bdi> may send ${names(each.methods)}`, origins(each),
-      () => change.removeRule(bucket, "cors", each, read)))}</ul>
+    isOn: cors.length, button: "Allow a site…", open: addSite}, html`
+    <ul>${cors.map(each => settingRule("cors", each, html`<bdi>${origins(each)}</bdi> may send ${names(each.methods)}`, origins(each)))}</ul>
     ${explained("This applies to browser scripts that use presigned URLs, public files or the S3 endpoint. Links and pictures need no rule.")}`);
 }
 
 function encryption({encryption: isOn}) {
-  return setting({name: "Encryption", term: "At rest", state: isOn ? "On" : "Off", isOn, button: isOn ? "Switch off…" : "Switch on…", open: change.encryption},
+  return setting({name: "Encryption", term: "At rest", state: isOn ? "On" : "Off", isOn, button: isOn ? "Switch off…" : "Switch on…",
+    open: (name, changed) => change.encryption(name, changed, !isOn)},
     explained(isOn ? "New files are encrypted with the cluster's key. Existing files are unchanged."
       : "New files are only encrypted if the program that writes them asks for it."));
 }
@@ -251,18 +267,15 @@ function erasureCode({code}) {
     ${code.waits_for ? html`<p class="warn wrap">${code.waits_for}</p>` : nothing}`);
 }
 
-const EVENT_WORDS = {"s3:ObjectCreated:*": "stored", "s3:ObjectRemoved:*": "deleted"};
-
 function webhooks(bucket) {
   if (!bucket.webhooks) return nothing;
   const {rules} = bucket.webhooks;
   const used = [...new Set(rules.map(({webhook}) => webhook))];
-  const when = ({prefix, suffix, events}) => html`<br><span class="dim">${change.filesOf(prefix)}${suffix
-    ? html` ${prefix ? "and" : "that"} end with “<bdi>${readable(suffix)}</bdi>”` : nothing}: ${events.map(event => EVENT_WORDS[event] ?? event).join(", ")}</span>`;
+  const when = each => html`<br><span class="dim">${describeWebhookRule(each)}</span>`;
   return setting({name: "Webhooks", term: "Notifications", state: used.length ? "Events are sent to webhooks" : "No webhooks",
     isOn: used.length, button: "Add…", open: addWebhook}, html`
-    <ul>${used.map(name => rule(html`${name}${rules.filter(({webhook}) => webhook === name).map(when)}`, name,
-      () => removeWebhook(bucket, name, read), "the webhook"))}</ul>
+    <ul>${used.map(name => rule(html`${name}${rules.filter(({webhook}) => webhook === name).map(when)}`, `the webhook ${name}`,
+      opens(removeWebhook, name)))}</ul>
     ${deliveriesOf(bucket.name, "webhook")}`);
 }
 
@@ -272,8 +285,8 @@ function mirrors(bucket) {
   const where = ({url, remote}) => readable(url ?? remote);
   const deletes = each => (!each.enabled ? "switched off" : each.deletes ? "with deletes" : each.markers ? "with delete markers" : "without deletes");
   return setting({name: "Mirrors", term: "Replication", state: all.length ? "Mirrored to another store" : owns(bucket.name) ? "No mirrors" : "None that you may see",
-    isOn: all.length, button: "Add…", open: addMirror}, html`
-    <ul>${all.map(each => rule(html`<bdi>${where(each)}</bdi><br><span class="dim">${change.filesOf(each.prefix)}, ${deletes(each)}</span>`,
-      where(each), () => removeMirror(bucket, each, read), "the mirror in"))}</ul>
-    ${deliveriesOf(bucket.name, "copy")}`);
+    isOn: all.length, button: "Add…", open: editMirror}, html`
+    <ul>${all.map(each => rule(html`<bdi>${where(each)}</bdi><br><span class="dim">${filesOf(each.prefix)}, ${deletes(each)}</span>`,
+      `the mirror in ${where(each)}${each.prefix ? ` for ${readable(each.prefix)}` : ""}`, opens(removeMirror, each.id), opens(editMirror, each.id)))}</ul>
+    ${deliveriesOf(bucket.name, "copy", all)}`);
 }

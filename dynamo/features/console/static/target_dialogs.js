@@ -1,96 +1,95 @@
-// The dialogs that add and remove a bucket's webhooks and mirrors. Each takes the bucket and a
-// function that reloads it.
+// The dialogs that add and remove a bucket's webhooks, and the fields that those of mirrors share. Each
+// takes the bucket's name and a function that reloads the page.
 import {html, nothing} from "./vendor/lit-html.js";
-import {pathOf, post, send} from "./api.js";
-import {openDialog} from "./dialog.js";
+import {get, pathOf, post, send} from "./api.js";
 import {readable} from "./file_names.js";
+import {filesOf} from "./rule_dialogs.js";
 import {managesCluster} from "./session.js";
+import {nothingToDo, openSetting} from "./setting_dialog.js";
 
 const EVENTS = [["", "stored or deleted"], ["created", "stored"], ["deleted", "deleted"]];
-const DELETES = [["all", "Delete their copies too"], ["markers", "Copy delete markers, but keep deleted versions"], ["none", "Keep their copies"]];
+const EVENT_WORDS = {"s3:ObjectCreated:*": "stored", "s3:ObjectRemoved:*": "deleted"};
 
-const options = list => list.map(([value, text]) => html`<option value=${value}>${text}</option>`);
-const field = (label, name, {hint = "", type = "text", isFirst = false} = {}) => html`<label>${label}
-  <input name=${name} type=${type} placeholder=${hint} ?required=${isFirst} ?autofocus=${isFirst} spellcheck="false"
+export const options = (list, first) => list.map(([value, text]) => html`<option value=${value} ?selected=${value === first}>${text}</option>`);
+export const field = (label, name, {hint = "", type = "text", isFirst = false, value = ""} = {}) => html`<label>${label}
+  <input name=${name} type=${type} value=${value} placeholder=${hint} ?required=${isFirst} ?autofocus=${isFirst} spellcheck="false"
     autocomplete=${type === "password" ? "new-password" : "off"}></label>`;
-const authority = () => html`<label>Certificate authority, if the nodes do not trust it anyway
+export const authority = () => html`<label>Certificate authority, if the nodes do not trust it anyway
   <textarea name="ca" rows="3" spellcheck="false" placeholder="-----BEGIN CERTIFICATE-----"></textarea></label>`;
 /** Drop empty fields, so that the node keeps their stored values. */
-const filled = fields => Object.fromEntries(Object.entries(fields).filter(([, value]) => value));
+export const filled = fields => Object.fromEntries(Object.entries(fields).filter(([, value]) => value));
 
-export function addWebhook({name: bucket, webhooks: {rules, allowed}}, changed) {
-  const labelOf = name => [name, rules.find(rule => rule.webhook === name)?.address].filter(Boolean).join(", ");
-  const choices = [...(managesCluster() ? [["", "A new address"]] : []), ...allowed.map(name => [name, labelOf(name)])];
-  openDialog({
-    title: "Add a webhook",
-    button: choices.length ? "Add the webhook" : "",
-    content: ({fields}) => {
-      if (!choices.length) return html`<p>Only an administrator can set the URL of a webhook. Add the admin token to your log-in, or ask for <code>dynamo webhook allow</code>.</p>`;
-      const isNew = !(fields.webhook ?? choices[0][0]);
+/** Await a request that uses a remote or webhook. If it is refused, remove that again, unless it is among the `earlier` ones. */
+export const orUnregister = (request, route, name, earlier) => request.catch(async error => {
+  // After any other failure, the request may have taken effect.
+  const isRefused = error.status >= 400 && error.status < 500;
+  if (isRefused && !earlier.includes(name)) await send("DELETE", `v1/${route}/${encodeURIComponent(name)}`).catch(() => null);
+  throw error;
+});
+
+const eventWords = events => events.map(event => EVENT_WORDS[event] ?? event).join(", ");
+
+export const describeWebhookRule = ({prefix, suffix, events}) =>
+  html`${filesOf(prefix)}${suffix ? html` ${prefix ? "and" : "that"} end with “<bdi>${readable(suffix)}</bdi>”` : nothing}: ${eventWords(events)}`;
+
+export const readWebhooks = name => get(`${pathOf(name)}/webhooks`);
+
+/** Return the API's `events` for a new rule. The choice "same" takes those of a similar rule. */
+function eventsFor(only, similar) {
+  if (only !== "same") return only ? [only] : null;
+  const kinds = Object.entries({created: "s3:ObjectCreated:", deleted: "s3:ObjectRemoved:"})
+    .filter(([, start]) => similar.events.some(event => event.startsWith(start))).map(([kind]) => kind);
+  return kinds.length ? kinds : null;
+}
+
+export const addWebhook = (name, changed) => openSetting(name, changed, {fields: ["rules", "allowed"], read: readWebhooks}, ({rules, allowed}) => {
+  const labelOf = webhook => [webhook, rules.find(rule => rule.webhook === webhook)?.address].filter(Boolean).join(", ");
+  const choices = [...(managesCluster() ? [["", "A new address"]] : []), ...allowed.map(webhook => [webhook, labelOf(webhook)])];
+  const title = "Add a webhook";
+  if (!choices.length) {
+    return {title, form: () => html`<p>Only an administrator can set the URL of a webhook. Add the admin token to your log-in, or ask for <code>dynamo webhook allow</code>.</p>`};
+  }
+  // The node does not reveal the path of a URL, so any rule for the same host may be the one that the user means.
+  const match = ({webhook = choices[0][0], url = "", prefix = "", suffix = ""}) => {
+    const related = rules.filter(rule => (webhook ? rule.webhook === webhook : rule.address === URL.parse(url.trim())?.origin));
+    const alike = related.filter(rule => rule.prefix === prefix && rule.suffix === suffix);
+    return {isNew: !webhook, first: related[0], similar: alike[0] ?? related[0], alike};
+  };
+  return {
+    title,
+    button: "Save the webhook",
+    form: fields => {
+      const {isNew, first, similar, alike} = match(fields);
+      const secret = (label, key) => field(label, key, {type: "password", hint: first ? "unchanged" : ""});
       return html`${allowed.length ? html`<label>Send to <select name="webhook" autofocus>${options(choices)}</select></label>` : nothing}
         ${isNew ? field("Address of the receiver", "url", {hint: "https://app.example.com/hook", type: "url", isFirst: true}) : nothing}
-        <label>For files that are <select name="only">${options(EVENTS)}</select></label>
-        ${field("Only names that begin with", "prefix", {hint: "any"})}
-        ${field("Only names that end with", "suffix", {hint: "any"})}
+        <label>For files that are <select name="only">${options(EVENTS)}
+          ${similar ? html`<option value="same" selected>${alike.length > 1 ? "as now" : `${eventWords(similar.events)}, as now`}</option>` : nothing}</select></label>
+        ${field("Only names that begin with", "prefix", {hint: "any", value: first?.prefix})}
+        ${field("Only names that end with", "suffix", {hint: "any", value: first?.suffix})}
         ${isNew ? html`<details><summary>Token, signature and certificate</summary>
-          ${field("Token, which is sent with each request", "token", {type: "password"})}
-          ${field("Secret, which signs each request", "secret", {type: "password"})}${authority()}</details>` : nothing}
-        <p class="dim">The webhook receives future changes only, not existing files.</p>`;
+          ${secret("Token, which is sent with each request", "token")}${secret("Secret, which signs each request", "secret")}${authority()}</details>` : nothing}
+        ${first ? html`<p class="notice">The form starts from the rule that this receiver has. The same address and names edit that rule, and others add one.</p>`
+          : html`<p class="dim">The webhook receives future changes only, not existing files.</p>`}`;
     },
-    act: async ({webhook, url, only, prefix, suffix, ...more}) => {
-      const name = webhook || (await post("v1/webhooks", {url: url.trim(), only_for: bucket, ...filled(more)})).name;
-      await post(`${pathOf(bucket)}/webhooks`, {webhook: name, prefix, suffix, events: only ? [only] : null}).finally(changed);
+    save: async fields => {
+      const {url, only, prefix, suffix, token, secret, ca} = fields;
+      const {similar, alike} = match(fields);
+      const webhook = fields.webhook || (await post("v1/webhooks", {url: url.trim(), only_for: name, ...filled({token, secret, ca})})).name;
+      if (only === "same" && alike.some(rule => rule.webhook === webhook)) return;
+      await orUnregister(post(`${pathOf(name)}/webhooks`, {webhook, prefix, suffix, events: eventsFor(only, similar)}), "webhooks", webhook, allowed);
     },
-  });
-}
+  };
+});
 
-export function removeWebhook({name: bucket}, name, changed) {
-  openDialog({
-    title: html`Remove the webhook ${name}?`,
+export function removeWebhook(name, changed, webhook) {
+  const read = async () => ({rules: (await readWebhooks(name)).rules.filter(rule => rule.webhook === webhook)});
+  return openSetting(name, changed, {fields: ["rules"], read}, ({rules}) => (rules.length ? {
+    title: html`Remove the webhook ${webhook}?`,
     button: "Remove",
     isDangerous: true,
-    content: () => html`<p>The webhook receives no more events from this bucket. Pending events are dropped.</p>`,
-    act: () => send("DELETE", `${pathOf(bucket)}/webhooks/${encodeURIComponent(name)}`).finally(changed),
-  });
-}
-
-export function addMirror({name: bucket}, changed) {
-  const isAdmin = managesCluster();
-  openDialog({
-    title: "Add a mirror",
-    button: "Add the mirror",
-    content: ({isBusy}) => html`
-      ${isAdmin ? html`${field("S3 address of the other store", "url", {hint: "https://backup.example.com:9001", type: "url", isFirst: true})}
-          ${field("Its access key", "key_id")}${field("Its secret", "secret", {type: "password"})}`
-        : html`${field("Name of a remote", "remote", {isFirst: true})}
-          <p class="dim">The administrator defines remotes with <code>dynamo remote add</code>. With the admin token you can give an address here.</p>`}
-      ${field("Target bucket", "there", {hint: readable(bucket)})}
-      ${field("Only names that begin with", "prefix", {hint: "any"})}
-      <label>If files are deleted here <select name="deletes">${options(DELETES)}</select></label>
-      ${isAdmin ? html`<details><summary>Region and certificate</summary>${field("Region, if the store does not report it", "region")}${authority()}</details>` : nothing}
-      <p class="dim" role="status">${isBusy ? "Trying the other store…" : "All files are copied, and from now on each change."}</p>`,
-    act: async ({remote, url, there, prefix, deletes, ...more}) => {
-      const target = there.trim() || bucket;
-      const name = remote?.trim() ?? (await post("v1/remotes", {url: url.trim().replace(/\/$/, ""), only_for: `${bucket}/${target}`, prefix, ...filled(more)})).name;
-      const wanted = {remote: name, bucket: target, prefix, deletes: {all: true, none: false}[deletes] ?? deletes};
-      tellLimits(await post(`${pathOf(bucket)}/mirrors`, wanted).finally(changed));
-    },
-  });
-}
-
-/** Show the limitations of a new mirror's target. */
-function tellLimits({limits, loses_versions: losesVersions}) {
-  const texts = limits.length ? limits : losesVersions ? ["That bucket keeps no versions, so it gets only the current ones."] : [];
-  // Let the previous dialog close and return the focus first.
-  if (texts.length) setTimeout(() => openDialog({title: "The mirror is added", content: () => texts.map(text => html`<p>${text}</p>`)}));
-}
-
-export function removeMirror({name: bucket}, {id, url, remote}, changed) {
-  openDialog({
-    title: "Remove the mirror?",
-    button: "Remove mirror",
-    isDangerous: true,
-    content: () => html`<p>Changes are no longer copied to <bdi class="wrap">${readable(url ?? remote)}</bdi>. The copies there stay as they are.</p>`,
-    act: () => send("DELETE", `${pathOf(bucket)}/mirrors/${encodeURIComponent(id)}`).finally(changed),
-  });
+    form: () => html`${rules.map(rule => html`<p class="dim wrap">${describeWebhookRule(rule)}</p>`)}
+      <p>The webhook receives no more events from this bucket. Pending events are dropped.</p>`,
+    save: () => send("DELETE", `${pathOf(name)}/webhooks/${encodeURIComponent(webhook)}`),
+  } : nothingToDo("This webhook has been removed meanwhile.")));
 }
