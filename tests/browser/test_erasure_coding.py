@@ -40,7 +40,7 @@ def test_a_scheme_is_set_and_its_fragments_are_shown(
     page.wait_for_text("accept the risk above")
     page.errors[:] = [error for error in page.errors if "status of 409" not in error]
     page.js("document.querySelector('[name=force]').click()")
-    page.click_button("Save")
+    page.click_button("Switch on", "dialog")
     page.wait_for_text("Waiting: ")
 
     assert "add --force" in dynamo("bucket", "set", "photos", "--code", "2+1")

@@ -77,6 +77,7 @@ def press(page: Page, selector: str) -> None:
 def fill(page: Page, **fields: str) -> None:
     for name, value in fields.items():
         field = f"document.querySelector(':is(main, dialog) [name={name}]')"
+        page.wait(field)
         page.js(f"{field}.value = {json.dumps(value)}")
         page.js(f"{field}.dispatchEvent(new Event('input', {{bubbles: true}}))")
 

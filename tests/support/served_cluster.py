@@ -25,8 +25,8 @@ STEP_S = 0.01
 class ServedCluster(Cluster):
     """While a page is open, use the cluster only inside `with cluster:`, which stops the thread."""
 
-    def __init__(self, size: int = 3, **cluster) -> None:
-        super().__init__(size, cluster={"partitions": PARTITIONS, **cluster})
+    def __init__(self, size: int = 3, *, sections: dict | None = None, **cluster) -> None:
+        super().__init__(size, cluster={"partitions": PARTITIONS, **cluster}, **sections or {})
         self._lock, self._is_closed = threading.Lock(), False
         self._browser = Reactor(self.world.client_machine("browser", 2))
         self._port = socket.create_server(("127.0.0.1", 0))

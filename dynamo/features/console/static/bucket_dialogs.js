@@ -54,7 +54,7 @@ export function makeBucket(changed) {
       if (warnings.length) showWarnings(warnings);
     },
   });
-  loadDeletedBuckets().then(dialog.draw);
+  loadDeletedBuckets().then(dialog.draw, () => null);
 }
 
 /** Make the user's key an owner of a bucket. That needs the admin token. */

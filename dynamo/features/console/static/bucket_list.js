@@ -21,7 +21,7 @@ export const buckets = {list: null, error: "", begin: ""};
 
 export async function loadBuckets() {
   try {
-    const [told] = await Promise.all([get("v1/buckets"), readPermissions(), loadDeletedBuckets()]);
+    const [told] = await Promise.all([get("v1/buckets"), readPermissions(), loadDeletedBuckets().catch(() => null)]);
     buckets.list = told.buckets;
     buckets.error = "";
   } catch (error) {
@@ -31,9 +31,6 @@ export async function loadBuckets() {
 }
 
 export const bucketNamed = name => buckets.list?.find(bucket => bucket.name === name);
-
-/** Return true if a bucket's files are read-only, because it is being migrated. */
-export const isMigrating = name => Boolean(bucketNamed(name)?.migrating);
 
 const migratingBadge = html`<span class="badge">migrating</span>`;
 

@@ -13,8 +13,10 @@ const SHOWN = 100;
 /** The last response, or null if the user may not list deleted buckets. */
 let retained = null;
 
+/** Throw if the node cannot answer, and keep the last response then. */
 export async function loadDeletedBuckets() {
-  retained = seesCluster() ? await get(PATH).catch(() => null) : null;
+  const unlessRefused = error => (error.status >= 400 && error.status < 500 ? null : Promise.reject(error));
+  retained = seesCluster() ? await get(PATH).catch(unlessRefused) : null;
 }
 
 /** Return true if a deleted bucket of this name can still be restored, as far as the user may know. */

@@ -75,10 +75,10 @@ export async function addExpiry(name, changed) {
  */
 function originOf(text) {
   const [origin = ""] = /^(\*$|https?:\/\/[^/\s?#]+)/.exec(text.trim().toLowerCase()) ?? [];
-  // A wildcard may stand for the port, which no URL can have.
+  // No URL can have a wildcard, whether in its host or for its port.
   const [, address, anyPort = ""] = /^(.*?)(:\*)?$/.exec(origin) ?? [];
-  const parsed = URL.parse(address ?? "");
-  return parsed ? parsed.origin.replaceAll("%2A", "*") + anyPort : origin === "*" ? origin : "";
+  const parsed = URL.parse(address?.replaceAll("*", "any--name") ?? "");
+  return parsed ? parsed.origin.replaceAll("any--name", "*") + anyPort : origin === "*" ? origin : "";
 }
 
 /**

@@ -41,6 +41,7 @@ export async function readBucket(name) {
 export function openSetting(name, changed, {fields: watched, read = readBucket}, describe) {
   /** @type {Bucket} */
   let bucket;
+  let hasReloaded = false;
   const readWatched = async () => {
     bucket = await read(name);
     // A bucket that was deleted and created again differs in `created`.
@@ -56,10 +57,11 @@ export function openSetting(name, changed, {fields: watched, read = readBucket},
       try {
         await save?.(fields, bucketEditor(name, requireUnchanged));
       } finally {
+        hasReloaded = true;
         changed();
       }
     };
-    return {...more, content, closed: changed, ...(save && {button, act})};
+    return {...more, content, closed: () => hasReloaded || changed(), ...(save && {button, act})};
   });
 }
 

@@ -95,7 +95,7 @@ export const objectLock = (name, changed) => openSetting(name, changed, {fields:
         <select name="unit" aria-label="Unit">${["days", "years"].map(unitOption)}</select></div>` : nothing}`,
     effect: () => (locks ? "They keep the retention that they have."
       : "They are not locked until you give them a retention or a legal hold. Object lock and versioning stay on permanently."),
-    save: ({mode, period, unit}, editor) => editor.putSettings({
+    save: ({mode, period, unit}, editor) => (locks && mode === first && (!mode || wholeOf(period) === old[unit])) || editor.putSettings({
       ...(!locks && bucket.versioning !== "on" && {versioning: "on"}), locks: true, default_retention: mode ? {mode, [unit]: wholeOf(period)} : null}),
   };
 });
@@ -180,7 +180,7 @@ export const website = (name, changed) => openSetting(name, changed, {fields: ["
       ${site ? choice("state", "off", first, "Switch off", "Its redirects are removed too.") : nothing}
       ${state === "on" ? html`${page("Index document", "index", index, "index.html")}${page("Error document", "error", error, "none")}` : nothing}`,
     effect: ({state = first}) => effects[state],
-    save: (fields, editor) => fields.state === "moved"
+    save: (fields, editor) => fields.state === "moved" || (site?.index && fields.index === index && fields.error === error)
       || editor.putSettings({website: fields.state === "on" ? {index: fields.index, error: fields.error} : null}),
   };
 });
