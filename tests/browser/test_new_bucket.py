@@ -12,7 +12,8 @@ def test_a_new_bucket_is_strict_unless_the_user_chooses_siblings(show: Open) -> 
         ("uploads", {}, ["latest", "strict"]),
         ("My_Carts", {"conflicts": "siblings", "quorum": ""}, ["siblings", None]),
     ):
-        page.click_button("New")
+        page.js("location.hash = '#/files/'")
+        page.click_button("New bucket")
         page.wait("document.activeElement.matches('dialog input')")
         fill(page, name=name, **fields)
         assert ("may not accept this name" in page.text("dialog")) == (name == "My_Carts")

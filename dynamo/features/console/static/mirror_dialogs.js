@@ -74,7 +74,6 @@ function keyFields(remote) {
  */
 export function editMirror(name, changed, id) {
   const isAdmin = managesCluster();
-  let isSaving = false;
   return openSetting(name, changed, {fields: ["mirrors", "remotes"], read: readWithRemotes}, state => {
     const {mirrors, remotes} = /** @type {{mirrors: Mirror[], remotes: Remote[]}} */ (state);
     const chosen = mirrors.find(mirror => mirror.id === id);
@@ -85,8 +84,8 @@ export function editMirror(name, changed, id) {
       const found = chosen ? {existing: chosen, first: chosen, similar: chosen} : findMirror(mirrors, fields);
       return {...found, remote: remotes.find(remote => remote.name === found.existing?.remote)};
     };
-    /** @param {Fields} fields */
-    const form = fields => {
+    /** @type {(fields: Fields, isBusy: boolean) => unknown} */
+    const form = (fields, isBusy) => {
       const {existing, first, similar, remote} = match(fields);
       const start = existing ?? similar;
       const isOff = existing && !existing.enabled;
@@ -102,7 +101,7 @@ export function editMirror(name, changed, id) {
           : html`<label>If files are deleted here <select name="deletes">${options(DELETES, start ? deletesOf(start) : "all")}</select></label>`}
         ${isAdmin && (!remote || remote.only_for) ? html`<details><summary>Region and certificate</summary>
           ${field("Region, if the store does not report it", "region")}${authority()}</details>` : nothing}
-        <p class=${existing && !chosen ? "notice" : "dim"} role="status">${isSaving ? "Trying the other store…"
+        <p class=${existing && !chosen ? "notice" : "dim"} role="status">${isBusy ? "Trying the other store…"
           : existing ? `${chosen ? "" : "This mirror exists, so you are editing it. "}Empty fields keep their values.`
             : "All files are copied, and from now on each change."}</p>`;
     };
@@ -130,10 +129,7 @@ export function editMirror(name, changed, id) {
       title: chosen ? "Edit the mirror" : "Add a mirror",
       button: chosen ? "Save" : "Save the mirror",
       form,
-      save: (fields, editor) => {
-        isSaving = true;
-        return save(fields, editor).finally(() => (isSaving = false));
-      },
+      save,
     };
   });
 }

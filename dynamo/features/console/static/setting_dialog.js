@@ -11,7 +11,7 @@ import {bucketEditor, getSettings} from "./change_warnings.js";
 /**
  * @typedef {object} SettingForm
  * @property {unknown} title
- * @property {(fields: Fields) => unknown} [form]
+ * @property {(fields: Fields, isBusy: boolean) => unknown} [form]
  * @property {(fields: Fields) => unknown} [effect] Says what the change does to existing files.
  * @property {(fields: Fields, editor: Editor) => unknown} [save] Sends only what differs. Absent if there is nothing to do.
  * @property {string} [button]
@@ -49,8 +49,8 @@ export function openSetting(name, changed, {fields: watched, read = readBucket},
   };
   return openChange(readWatched, () => {
     const {form, effect, save, button = "Save", ...more} = describe(bucket);
-    /** @param {{fields: Fields}} state */
-    const content = ({fields}) => html`${form?.(fields)}
+    /** @param {{fields: Fields, isBusy: boolean}} state */
+    const content = ({fields, isBusy}) => html`${form?.(fields, isBusy)}
       ${effect ? html`<div class="effect" role="status"><b>Effect on existing files</b><p>${effect(fields)}</p></div>` : nothing}`;
     /** @type {(fields: Fields, requireUnchanged: () => Promise<void>) => Promise<void>} */
     const act = async (fields, requireUnchanged) => {
