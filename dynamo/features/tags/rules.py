@@ -37,20 +37,14 @@ def encode_tags(tags: Iterable[tuple[str, str]], max_tags: int = OBJECT_TAGS_MAX
     if len(dict(pairs)) < len(pairs):
         raise InvalidTags("Two tags have the same key.")
     for name, value in pairs:
-        if (
-            not 0 < len(name) <= _NAME_MAX
-            or not _has_valid_characters(name)
-            or name.startswith(_RESERVED_PREFIX)
-        ):
+        if not 0 < len(name) <= _NAME_MAX or name.startswith(_RESERVED_PREFIX):
             raise InvalidTags(
-                f"A tag key must have 1 to {_NAME_MAX} letters, digits, spaces or the characters "
-                "_.:/=+-@, and must not begin with aws:."
+                f"A tag key must have 1 to {_NAME_MAX} characters, and must not begin with aws:."
             )
-        if len(value) > _VALUE_MAX or not _has_valid_characters(value):
-            raise InvalidTags(
-                f"A tag value can have at most {_VALUE_MAX} letters, digits, spaces or the "
-                "characters _.:/=+-@."
-            )
+        if len(value) > _VALUE_MAX:
+            raise InvalidTags(f"A tag value can have at most {_VALUE_MAX} characters.")
+        _check_characters("key", name)
+        _check_characters("value", value)
     return urlencode(pairs)
 
 
@@ -63,8 +57,15 @@ def tags_of(version: Version) -> dict[str, str]:
     return decode_tags(text_of(version.notes, TAGS)) if version.notes else {}
 
 
-def _has_valid_characters(text: str) -> bool:
-    return all(
-        char.isalnum() or char in _ALLOWED_PUNCTUATION or unicodedata.category(char)[0] in "LNZ"
-        for char in text
-    )
+def _check_characters(part: str, text: str) -> None:
+    """Refuse what AWS refuses, including combining marks, so that a mirror can copy every tag."""
+    for char in text:
+        category = unicodedata.category(char)[0]
+        if char.isalnum() or char in _ALLOWED_PUNCTUATION or category in "LNZ":
+            continue
+        name = f"U+{ord(char):04X} {unicodedata.name(char, '')}".strip()
+        kind = "combining mark" if category == "M" else "character"
+        raise InvalidTags(
+            f"A tag {part} cannot have the {kind} {name}. As in S3, it can have only letters "
+            "without separate marks, digits, spaces and the characters _.:/=+-@."
+        )

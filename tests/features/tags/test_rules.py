@@ -34,3 +34,17 @@ def test_stored_tags_are_read_back_in_order(tags: dict[str, str]) -> None:
 def test_bad_tags_are_rejected(tags: list[tuple[str, str]]) -> None:
     with pytest.raises(InvalidTags):
         encode_tags(tags)
+
+
+@pytest.mark.parametrize(
+    ("tag", "reason"),
+    [
+        (("हिन्दी", ""), "key cannot have the combining mark U+093F DEVANAGARI VOWEL SIGN I."),
+        (("k", "สวัสดี"), "value cannot have the combining mark U+0E31 THAI CHARACTER MAI HAN-AKAT."),
+        (("k", "a\n"), "value cannot have the character U+000A."),
+    ],
+)
+def test_a_refusal_names_the_character(tag: tuple[str, str], reason: str) -> None:
+    with pytest.raises(InvalidTags) as refusal:
+        encode_tags([tag])
+    assert reason in str(refusal.value)
