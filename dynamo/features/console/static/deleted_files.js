@@ -1,13 +1,13 @@
 // Lists and restores the deleted files of the open folder in a versioned bucket.
 import {html, nothing} from "./vendor/lit-html.js";
+import {once} from "./actions.js";
 import {byAuthor} from "./authors.js";
 import {keepFocus} from "./dialog.js";
-import {redraw} from "./drawing.js";
 import {isVersioned, listing, load} from "./file_listing.js";
 import {linkTo, oneLine, shortName} from "./file_names.js";
+import {mayChange} from "./file_state.js";
 import {count, day, names} from "./format.js";
 import {askToRestore, restoreFile} from "./restore.js";
-import {may} from "./session.js";
 
 /** Lists of up to this many rows start expanded. */
 const FEW = 3;
@@ -16,8 +16,7 @@ const SHOWN = 200;
 function report(bucket, folder, text, isBad = false) {
   if (bucket !== listing.bucket || folder !== listing.folder) return;
   listing.news = {text, isBad};
-  load().then(() => keepFocus());
-  redraw();
+  return load().then(() => keepFocus());
 }
 
 function restoreFolder(prefix, how) {
@@ -28,14 +27,14 @@ function restoreFolder(prefix, how) {
 function restore({name, isFolder}) {
   if (isFolder) return restoreFolder(name);
   const {bucket, folder} = listing;
-  restoreFile(bucket, name).then(remarks => report(bucket, folder, `Restored “${shortName(name, folder)}”. ${remarks}`.trim()),
+  return restoreFile(bucket, name).then(remarks => report(bucket, folder, `Restored “${shortName(name, folder)}”. ${remarks}`.trim()),
     error => report(bucket, folder, error.message, true));
 }
 
 /** Return the button that restores the open folder, if the bucket keeps old versions. */
 export function restoreButton() {
   const {bucket, folder, deleted} = listing;
-  if (!isVersioned() || !may("write", bucket, folder)) return nothing;
+  if (!isVersioned() || !mayChange(bucket, folder)) return nothing;
   return html`<button @click=${() => restoreFolder(folder, deleted.length ? "deleted" : "moment")}>Restore ${folder ? "this folder" : "files"}…</button>`;
 }
 
@@ -58,6 +57,6 @@ function deletedRow(row) {
   return html`<li class="row">
     <a class="cut" href=${linkTo(bucket, row.name, !row.isFolder)}>${oneLine(name)}</a>
     <span class="dim cut when">${row.isFolder ? "folder" : day(row.deleted)} ${byAuthor(row.author, false)}</span>
-    ${may("write", bucket, row.name) ? html`<button aria-label="Restore ${name}" @click=${() => restore(row)}>Restore</button>` : nothing}
+    ${mayChange(bucket, row.name) ? html`<button aria-label="Restore ${name}" @click=${once(() => restore(row))}>Restore</button>` : nothing}
   </li>`;
 }

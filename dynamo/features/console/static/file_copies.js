@@ -4,12 +4,12 @@ import {ApiError, pathOf} from "./api.js";
 import {buckets} from "./bucket_list.js";
 import {openDialog} from "./dialog.js";
 import {isVersioned, refreshSoon} from "./file_listing.js";
-import {folderOf, parentOf, readable, withoutSigns, withSigns} from "./file_names.js";
+import {addsDots, folderOf, NO_DOTS, parentOf, readable, withoutSigns, withSigns} from "./file_names.js";
+import {ABSENT, isSameState, mayChange, readState, writeOver} from "./file_state.js";
 import {copies, folderTask, moves, renames} from "./file_tasks.js";
 import {folderPicker} from "./folder_picker.js";
 import {count} from "./format.js";
 import {newIdempotencyKey, postAndWait} from "./long_requests.js";
-import {may} from "./session.js";
 
 const COPY = {verb: "Copy", route: "copy", queue: copies};
 const RENAME = {verb: "Rename", route: "move", queue: renames};
@@ -24,11 +24,12 @@ const SELECT_OWN_NAME = {
   },
 };
 
-/** Render the buttons for a file or folder. `renamed()` is called when its renaming has begun. */
+/** Render the buttons for a file or folder. `renamed()` is called when its renaming or its move has begun. */
 export function copyAndRenameButtons(bucket, row, renamed) {
   const targets = listWritableBuckets(bucket);
   return html`${targets.length ? html`<button @click=${() => askForTarget(COPY, bucket, row, targets)}>Copy…</button>` : nothing}
-    ${may("write", bucket, row.name) ? html`<button @click=${() => askForTarget(RENAME, bucket, row, [bucket], renamed)}>Rename…</button>` : nothing}`;
+    ${mayChange(bucket, row.name) ? html`<button @click=${() => askForTarget(RENAME, bucket, row, [bucket], renamed)}>Rename…</button>
+      <button @click=${() => askForTarget(MOVE, bucket, row, targets, renamed)}>Move…</button>` : nothing}`;
 }
 
 /** Render the buttons for several rows of a folder, which `chosen()` returns. `moved()` is called when their move has begun. */
@@ -37,10 +38,10 @@ export function copyAndMoveButtons(bucket, folder, chosen, moved) {
   if (!targets.length) return nothing;
   const origin = {bucket, key: folder};
   return html`<button @click=${() => askForFolder(COPY, origin, chosen(), targets)}>Copy…</button>
-    ${chosen().every(row => may("write", bucket, row.name)) ? html`<button @click=${() => askForFolder(MOVE, origin, chosen(), targets, moved)}>Move…</button>` : nothing}`;
+    ${chosen().every(row => mayChange(bucket, row.name)) ? html`<button @click=${() => askForFolder(MOVE, origin, chosen(), targets, moved)}>Move…</button>` : nothing}`;
 }
 
-const listWritableBuckets = first => [...new Set([first, ...(buckets.list ?? []).map(({name}) => name)])].filter(name => may("write", name, null));
+const listWritableBuckets = first => [...new Set([first, ...(buckets.list ?? []).map(({name}) => name)])].filter(name => mayChange(name, null));
 
 const bucketField = names => html`<label>To the bucket <select name="bucket">
   ${names.map((name, index) => html`<option value=${index}>${readable(name)}</option>`)}</select></label>`;
@@ -56,13 +57,13 @@ const notes = (action, isMany) => html`
  * that a name stands for, `findObstacle(target)` why a target is not possible, and `act(target)` begins the work.
  * `ownName` follows the folder that the user picks, unless several rows keep their names.
  */
-function openTargetDialog(action, {title, label, prompt, outcome, start, targetBuckets, isMany, complete, findObstacle, ownName = "", act}) {
+function openTargetDialog(action, {title, label, prompt, outcome, bucket, start, targetBuckets, isMany, complete, findObstacle, ownName = "", act}) {
   let picked = start; // A name as it is stored. The field shows hidden characters as signs.
   const typedName = fields => withoutSigns(fields.name ?? withSigns(start), picked);
   const targetOf = fields => ({bucket: targetBuckets[fields.bucket ?? 0], key: complete(typedName(fields))});
   const outlook = fields => {
     const target = targetOf(fields);
-    if (target.bucket === targetBuckets[0] && typedName(fields) === start) return prompt;
+    if (target.bucket === bucket && typedName(fields) === start) return prompt;
     return findObstacle(target) || html`${outcome} <b><bdi>${readable(`${target.bucket}/${target.key}`)}</bdi></b>`;
   };
   const choose = (folder, form) => {
@@ -92,7 +93,7 @@ function askForFolder(action, origin, rows, targetBuckets, started = () => {}) {
     label: "To the folder",
     prompt: "Choose a folder, or type the name of a new one.",
     outcome: `${action === COPY ? "The copies" : "They"} will be in`,
-    start: origin.key, targetBuckets, isMany: true,
+    bucket: origin.bucket, start: origin.key, targetBuckets, isMany: true,
     complete: name => {
       const key = completeName(name, origin.key, true);
       return key === "/" && origin.key !== "/" ? "" : key;
@@ -110,9 +111,9 @@ function askForTarget(action, bucket, {name, isFolder}, targetBuckets, started =
   openTargetDialog(action, {
     title: html`${action.verb} <bdi>${readable(name)}</bdi>`,
     label: "New name, with its folder",
-    prompt: "Type a new name, or choose another folder.",
+    prompt: action === MOVE ? "Choose another bucket or folder." : "Type a new name, or choose another folder.",
     outcome: `${action === COPY ? "The copy" : "It"} will be`,
-    start: name, targetBuckets, isMany: isFolder,
+    bucket, start: name, targetBuckets, isMany: isFolder,
     complete: typed => completeName(typed, name, isFolder),
     findObstacle: target => findObstacle(source, target, isFolder),
     ownName: name.slice(parentOf(name).length),
@@ -135,7 +136,7 @@ const isInside = (file, folder) => file.bucket === folder.bucket && file.key.sta
 /** Return why a target is not possible, or "". */
 function findObstacle(source, target, isFolder) {
   if (!target.key) return "Type a name.";
-  if (/(^|\/)\.\.?\/?$/.test(target.key)) return "Dots do not stand for a folder here. Type the whole name.";
+  if (addsDots(target.key, parentOf(source.key))) return NO_DOTS;
   if (!isInside(target, source)) return "";
   if (target.key === source.key) return "This is its present name. Type another one.";
   return isFolder ? "A folder cannot go into itself. Type a name outside it." : "";
@@ -143,7 +144,7 @@ function findObstacle(source, target, isFolder) {
 
 /** Return why the rows of the folder `origin` cannot go into the folder `target`, or "". */
 function findFolderObstacle(origin, rows, target) {
-  if (/(^|\/)\.\.?\//.test(target.key)) return "Dots do not stand for a folder here. Type the whole name.";
+  if (addsDots(target.key, origin.key)) return NO_DOTS;
   if (target.bucket !== origin.bucket) return "";
   if (target.key === origin.key) return "This is their present folder. Type another one.";
   return isAmong(target.key, rows) ? "A folder cannot go into itself. Type one that is not selected." : "";
@@ -164,26 +165,36 @@ function listTasks(action, source, rows, target) {
   return rows.map(({name, isFolder}) => (isFolder ? folderTask(action.queue, source.bucket, name, keys => keys.map(taskFor)) : taskFor(name)));
 }
 
+/** Return a task that replaces a target only if it still is what the user was asked about. */
 function fileTask(action, source, target) {
-  const task = {name: source.key, target: target.key, size: 0, exists: true, mayReplace: false};
+  const task = {bucket: target.bucket, name: source.key, target: target.key, size: 0, seen: ABSENT, mayReplace: false};
+  const path = () => pathOf(target.bucket, target.key, action.route);
+  const look = signal => readState(target.bucket, target.key, signal);
   let retryKey = newIdempotencyKey();
-  // With the old key, the node would repeat its answer.
-  const startOver = () => {
-    retryKey = newIdempotencyKey();
-    task.mayReplace = false;
+  const send = async signal => {
+    // If the target has changed, that may be an earlier attempt, which the node recognizes by its key.
+    const replaces = task.mayReplace && isSameState(task.seen, await look(signal));
+    const post = (guard, isConditional) =>
+      postAndWait(path(), {...source, overwrite: replaces || isConditional}, {"Idempotency-Key": retryKey, ...guard}, signal);
+    // A move takes no condition, but itself refuses a target that changes while it runs.
+    return action === COPY ? writeOver(target.bucket, replaces ? task.seen : ABSENT, post) : post({}, false);
   };
   task.run = async signal => {
     try {
-      const path = pathOf(target.bucket, target.key, action.route);
-      const result = await postAndWait(path, {...source, overwrite: task.mayReplace}, {"Idempotency-Key": retryKey}, signal);
-      if (result.source_deleted !== false) return true;
+      if ((await send(signal)).source_deleted !== false) return true;
       throw new ApiError(409, "source_changed", `It was copied to “${readable(target.key)}”, but somebody wrote to it meanwhile, so both files stay.`);
     } catch (error) {
-      if (error.status === 409) startOver();
-      if (error.code === "file_exists") return false;
+      const hasChanged = task.mayReplace;
+      if ([409, 412].includes(error.status)) {
+        retryKey = newIdempotencyKey(); // With the old key, the node would repeat its answer.
+        task.mayReplace = false;
+      }
       if (error.code === "concurrent_versions") throw new Error("This file has siblings. Open it, and choose the one to keep first.");
-      throw error;
+      if (!["file_exists", "precondition_failed", "target_changed"].includes(error.code)) throw error;
+      Object.assign(task, {seen: await look(signal), hasChanged});
+      return false;
     } finally {
+      refreshSoon(source.bucket);
       refreshSoon(target.bucket);
     }
   };

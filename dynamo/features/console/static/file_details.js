@@ -1,23 +1,23 @@
 // The panel of the open file: preview, actions, properties and replicas.
 import {html, nothing} from "./vendor/lit-html.js";
+import {once} from "./actions.js";
 import {ask, errorOf, get, pathOf} from "./api.js";
 import {byAuthor} from "./authors.js";
 import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
-import {isReadableByAll} from "./bucket_list.js";
 import {copyAndRenameButtons} from "./file_copies.js";
+import {askToDeleteFile} from "./file_deletion.js";
 import {downloadLink, namedLinkFor} from "./file_download.js";
+import {listing, load, refreshSoon, reveal} from "./file_listing.js";
 import {copies, followReplicas} from "./file_replicas.js";
 import {currentAuthor, currentLock, fileHistory, readHistory, wasDeleted} from "./file_history.js";
-import {listing, load} from "./file_listing.js";
 import {linkTo, readable, shortName} from "./file_names.js";
 import {kindOf, preview, readText} from "./file_preview.js";
+import {mayChange} from "./file_state.js";
 import {fileTags, readTags} from "./file_tags.js";
-import {askToDelete} from "./file_table.js";
 import {siblingChoice} from "./file_siblings.js";
-import {storedHeaders} from "./file_tasks.js";
 import {count, day, size} from "./format.js";
-import {may} from "./session.js";
+import {headerText} from "./header_text.js";
 import {linkFor, shareFile} from "./share.js";
 
 /** Headers of a stored file that are shown among its properties. */
@@ -30,6 +30,7 @@ const TOLD = {
 };
 const EXACT = {dateStyle: "medium", timeStyle: "medium"};
 const META = "x-dynamo-meta-";
+const DEFAULT_CACHING = "private, dynamo-default";
 
 /** The open file. `file` is null until loaded. `versions` is null unless there are siblings. */
 const opened = {bucket: "", key: null, file: null, versions: null, context: "", error: null, stop: null};
@@ -39,6 +40,7 @@ export function openFile(bucket, key) {
   if (bucket === opened.bucket && key === opened.key) return;
   opened.stop?.abort();
   Object.assign(opened, {bucket, key, file: null, versions: null, error: null});
+  reveal(key);
   if (key === null) return void readHistory(bucket, null);
   readFile();
   // On a narrow screen the file takes the place of the list.
@@ -52,7 +54,10 @@ export async function readFile() {
   const {bucket, key} = opened;
   try {
     const path = pathOf(bucket, key);
-    followReplicas(bucket, key, signal, readFile);
+    followReplicas(bucket, key, signal, () => {
+      readFile();
+      refreshSoon(bucket);
+    });
     readHistory(bucket, key);
     const response = await ask("HEAD", path, {signal});
     const context = response.headers.get("X-Dynamo-Context");
@@ -77,7 +82,7 @@ export async function readFile() {
     }
   } catch (error) {
     if (signal.aborted) return;
-    Object.assign(opened, error.status === 404 ? {error, file: null, versions: null} : {error});
+    Object.assign(opened, {error, file: null, versions: null});
     redraw();
   }
 }
@@ -93,22 +98,19 @@ async function readVersion(bucket, key, version, signal) {
 async function describe(bucket, key, path, {headers}, version) {
   const link = await linkFor(bucket, key, path, version);
   const download = headers.has("Content-Disposition") ? await namedLinkFor(bucket, key, path, version) : link;
-  const type = headers.get("Content-Type") ?? "";
+  const type = headerText(headers.get("Content-Type") ?? "");
   const more = [];
-  for (const [name, value] of storedHeaders(headers)) {
+  for (const [name, value] of headers) {
     const label = TOLD[name] ?? (name.startsWith(META) ? name.slice(META.length) : "");
-    if (label) more.push([label, fromUtf8(value)]);
+    if (label && value !== DEFAULT_CACHING) more.push([label, headerText(value)]);
   }
   return {
     name: key, path, link, download, type, more, kind: kindOf(key, type), size: Number(headers.get("Content-Length")),
-    etag: headers.get("ETag")?.replaceAll('"', "") ?? "", modified: headers.get("Last-Modified"), headers,
+    etag: headers.get("ETag")?.replaceAll('"', "") ?? "", modified: headers.get("Last-Modified"),
   };
 }
 
-/** Browsers read headers as Latin-1, but the store sends UTF-8. */
-function fromUtf8(value) {
-  return new TextDecoder().decode(Uint8Array.from(value, letter => letter.charCodeAt(0)));
-}
+const reread = () => Promise.all([opened.key === null || readFile(), listing.bucket && load()]);
 
 /** Return the card of the open file. */
 export function fileDetails() {
@@ -123,9 +125,9 @@ export function fileDetails() {
       : error ? html`<p class="notice bad" role="alert">${error.message}
       <button @click=${readFile}>Try again</button></p>` : nothing}
     ${!file && !versions && !error ? html`<p class="dim">Reading…</p>` : nothing}
-    ${versions ? siblingChoice(opened, readFile) : nothing}
+    ${versions ? siblingChoice(opened, reread) : nothing}
     ${file ? one(file) : nothing}
-    ${fileHistory(version => readVersion(bucket, key, version), () => Promise.all([readFile(), load()]))}
+    ${fileHistory(version => readVersion(bucket, key, version), reread)}
     ${error ? nothing : copies()}
     ${file ? properties(file) : nothing}
   </section>`;
@@ -133,14 +135,14 @@ export function fileDetails() {
 
 function one(file) {
   const {bucket, key} = opened;
-  const share = () => shareFile(bucket, key, shortName(key, listing.folder), isReadableByAll(bucket));
-  const remove = () => askToDelete(bucket, [{name: key}], close);
+  const share = once(() => shareFile(bucket, key, shortName(key, listing.folder)));
+  const remove = once(() => askToDeleteFile(bucket, key, () => (location.hash = linkTo(bucket, listing.folder))));
   // The preview takes a while to load, and must not move the buttons then.
   return html`<div class="links">
       ${downloadLink(file, "Download", "button main")}
       <button @click=${share}>Share…</button>
       ${copyAndRenameButtons(bucket, {name: key}, close)}
-      ${may("write", bucket, key) ? html`<button @click=${remove}>Delete…</button>` : nothing}
+      ${mayChange(bucket, key) ? html`<button @click=${remove}>Delete…</button>` : nothing}
     </div>
     ${preview(file)}
     <p class="dim wrap">${size(file.size)}, changed ${day(file.modified)} ${byAuthor(currentAuthor(), false)}</p>
@@ -152,7 +154,7 @@ function one(file) {
 function properties(file) {
   return html`<details><summary>Properties</summary><dl>
       <dt>Size</dt><dd>${count(file.size)} bytes</dd>
-      <dt>Type</dt><dd>${file.type}</dd>
+      <dt>Type</dt><dd class="wrap"><bdi>${readable(file.type)}</bdi></dd>
       <dt>Changed</dt><dd>${new Date(file.modified).toLocaleString("en-GB", EXACT)}</dd>
       <dt>ETag</dt><dd class="wrap">${file.etag}</dd>
       ${file.more.map(([name, value]) => html`<dt>${name}</dt><dd class="wrap"><bdi>${readable(value)}</bdi></dd>`)}

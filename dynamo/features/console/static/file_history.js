@@ -1,22 +1,24 @@
 // The version history of the open file, with preview, restore and delete.
 import {html, nothing} from "./vendor/lit-html.js";
-import {get, pathOf, send} from "./api.js";
+import {once} from "./actions.js";
+import {get, pathOf} from "./api.js";
 import {byAuthor} from "./authors.js";
-import {keepFocus, openDialog} from "./dialog.js";
+import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {downloadLink} from "./file_download.js";
 import {load} from "./file_listing.js";
 import {describeLocks, fileLock, lockMark, readLock} from "./file_lock.js";
-import {readable} from "./file_names.js";
 import {preview, readText} from "./file_preview.js";
+import {mayChange} from "./file_state.js";
 import {size, time} from "./format.js";
 import {restoreFile} from "./restore.js";
-import {may, session} from "./session.js";
+import {session} from "./session.js";
+import {askToDeleteVersion} from "./version_deletion.js";
 
 const PAGE = 20;
 
 /** `shown` has the id of the version that is open, and its `file` or an `error` when they are read. */
-const past = {bucket: "", key: null, versions: [], next: null, author: null, lock: null, shown: null, news: null, isBusy: false};
+const past = {bucket: "", key: null, versions: [], next: null, author: null, lock: null, shown: null, news: null, error: "", isBusy: false};
 
 /** Counts the reads of the history, so that a late response cannot bring back a deleted version. */
 let reads = 0;
@@ -46,15 +48,22 @@ async function readCurrentLock(bucket, key) {
   redraw();
 }
 
+const readPage = (bucket, key, after = "") => get(`${pathOf(bucket, key, "versions")}?limit=${PAGE}&start_after=${after}`);
+
 /** Read the newest versions of a file, or those after the version `after`. */
 export async function readHistory(bucket, key, after = "") {
-  if (bucket !== past.bucket || key !== past.key) Object.assign(past, {bucket, key, versions: [], next: null, author: null, lock: null, shown: null, news: null});
+  if (bucket !== past.bucket || key !== past.key) Object.assign(past, {bucket, key, versions: [], next: null, author: null, lock: null, shown: null, news: null, error: ""});
   const mine = (reads += 1);
   if (key === null || session.client === "nobody") return;
+  const told = await readPage(bucket, key, after).catch(error => ({error}));
+  if (!after && (told.error || told.versioning === "on")) readCurrentLock(bucket, key);
+  if (mine !== reads) return;
   // The user may lack permission to list versions.
-  const told = await get(`${pathOf(bucket, key, "versions")}?limit=${PAGE}&start_after=${after}`).catch(() => null);
-  if (!after && (!told || told.versioning === "on")) readCurrentLock(bucket, key);
-  if (!told || mine !== reads) return;
+  past.error = told.error && ![401, 403, 404].includes(told.error.status) ? told.error.message : "";
+  if (told.error) {
+    if (!after) Object.assign(past, {versions: [], next: null, author: null});
+    return redraw();
+  }
   if (!after) past.author = told.versions[0]?.author;
   if (told.versioning !== "off") Object.assign(past, {versions: [...(after ? past.versions : []), ...told.versions], next: told.next});
   redraw();
@@ -62,10 +71,12 @@ export async function readHistory(bucket, key, after = "") {
 
 /** Return the list of versions. `read(version)` describes one, and `changed()` is called after a restore or a delete. */
 export function fileHistory(read, changed) {
-  const {bucket, key, versions, next, news} = past;
-  if (!versions.length && !news) return nothing;
+  const {bucket, key, versions, next, news, error} = past;
+  if (!versions.length && !news && !error) return nothing;
   return html`<h3 id="history" tabindex="-1">Versions</h3>
     <p class="notice ${news?.isBad ? "bad" : "well"}" role="status" ?hidden=${!news}>${news?.text}</p>
+    ${error ? html`<p class="notice bad" role="alert">The versions cannot be read. ${error}
+      <button @click=${() => readHistory(bucket, key)}>Try again</button></p>` : nothing}
     <ol class="history" aria-labelledby="history">${versions.map(version => historyRow(version, read, changed))}</ol>
     ${next ? html`<button class="quiet" @click=${() => readHistory(bucket, key, next)}>Show older versions</button>` : nothing}`;
 }
@@ -83,15 +94,15 @@ function historyRow(version, read, changed) {
       ${version.latest && !version.deleted ? html`<span class="badge calm">current</span>` : nothing}
       ${isOld ? html`<button class="quiet" aria-label="Open the version of ${when}" aria-expanded=${isShown}
         @click=${() => toggle(version, read)}>${isShown ? "Close" : "Open"}</button>` : nothing}
-      ${isOld && may("write", bucket, key) ? html`<button aria-label="Restore the version of ${when}" ?disabled=${isBusy}
+      ${isOld && mayChange(bucket, key) ? html`<button aria-label="Restore the version of ${when}" ?disabled=${isBusy}
         @click=${() => restore(version, changed)}>Restore</button>` : nothing}
     </div>
     ${locks ? html`<div class="dim version-locks">${lockMark(version.locks)}<span aria-hidden="true">${locks}</span></div>` : nothing}
     ${version.author ? html`<span class="dim wrap author">${byAuthor(version.author)}</span>` : nothing}
     <div class="row version-id">
       <code class="dim wrap" title="Version id">${version.id}</code>
-      ${may("write", bucket, key) ? html`<button class="quiet" aria-label="Delete the version of ${when}" ?disabled=${isBusy}
-        @click=${() => askToDeleteVersion(version, changed)}>Delete…</button>` : nothing}
+      ${mayChange(bucket, key) ? html`<button class="quiet" aria-label="Delete the version of ${when}" ?disabled=${isBusy}
+        @click=${once(() => askToDeleteVersion(bucket, key, version, text => forget(bucket, key, version, text, changed)))}>Delete…</button>` : nothing}
     </div>
     ${isShown ? opened(shown) : nothing}
   </li>`;
@@ -118,61 +129,31 @@ async function toggle(version, read) {
 }
 
 async function restore(version, changed) {
-  const {bucket, key} = past;
+  const {bucket, key, versions: [seen], isBusy} = past;
+  if (isBusy) return;
   past.isBusy = true;
   redraw();
-  const news = await restoreFile(bucket, key, version.id).then(
+  const news = await restoreOver(bucket, key, version, seen).then(
     remarks => ({text: `Restored the version of ${time(version.modified)}. ${remarks}`.trim()}),
     error => ({text: error.message, isBad: true}));
+  await report(bucket, key, news, changed);
   past.isBusy = false;
-  report(bucket, key, news, changed);
+  redraw();
 }
 
-function askToDeleteVersion(version, changed) {
-  const {bucket, key} = past;
-  const what = `${version.deleted ? "delete marker" : "version"} of ${time(version.modified)}`;
-  const effect = describeDeletion(version);
-  const dialog = openDialog({
-    title: `Delete the ${what} for good?`,
-    button: "Delete for good",
-    isDangerous: true,
-    content: () => html`<p class="wrap"><bdi>${readable(key)}</bdi><br><code class="dim">${version.id}</code></p>
-      <p>${effect} <b>This cannot be undone.</b></p>`,
-    act: async () => {
-      try {
-        await deleteVersion(bucket, key, version);
-      } catch (error) {
-        if (error.code !== "version_locked") throw error;
-        throw new Error("This version is locked, and was not deleted. Its retention must end, and any legal hold be removed. "
-          + (version.latest ? "The file's panel shows both." : "Open the version to see both."));
-      }
-      if (bucket === past.bucket && key === past.key) past.versions = past.versions.filter(({id}) => id !== version.id);
-      dialog.close();
-      report(bucket, key, {text: `Deleted the ${what}.`}, changed);
-    },
-  });
-}
-
-/** Delete a version. Throw an error instead if it is shown as old, but has become the current one. */
-async function deleteVersion(bucket, key, {id, latest}) {
-  const path = pathOf(bucket, key, "versions");
-  const remove = query => send("DELETE", `${path}?${new URLSearchParams({version: id, ...query})}`);
-  if (latest) return remove();
-  try {
-    return await remove({only_if_old: true});
-  } catch (error) {
-    if (error.code !== "precondition_failed") throw error;
+/** Restore a version, unless the newest one is no longer the one that the user has `seen`. */
+async function restoreOver(bucket, key, version, seen) {
+  const {versions: [newest]} = await readPage(bucket, key);
+  if (newest.id !== seen.id || newest.etag !== seen.etag) {
+    throw new Error("Somebody has changed this file meanwhile, so nothing was restored. Check its versions, and restore again.");
   }
-  readHistory(bucket, key);
-  throw new Error("This version was not deleted, because the file no longer has a newer one that can be read.");
+  return restoreFile(bucket, key, version.id);
 }
 
-/** Return what happens to the open file if this version is deleted. */
-function describeDeletion(version) {
-  if (!version.latest) return "The other versions stay as they are.";
-  const previous = past.versions[1];
-  if (!previous) return "The file has no other version, so nothing of it remains.";
-  return previous.deleted ? "The file then counts as deleted, as it did before." : `The version of ${time(previous.modified)} becomes the current one.`;
+function forget(bucket, key, version, text, changed) {
+  if (bucket === past.bucket && key === past.key) past.versions = past.versions.filter(({id}) => id !== version.id);
+  // The dialog still has the focus, and gives it back to its button.
+  setTimeout(report, 0, bucket, key, {text}, changed);
 }
 
 function report(bucket, key, news, changed) {
@@ -180,6 +161,6 @@ function report(bucket, key, news, changed) {
   Object.assign(past, {news, shown: null});
   // The rows shift, so the focused button would refer to another version.
   document.querySelector("#history")?.focus();
-  changed();
   keepFocus();
+  return changed();
 }

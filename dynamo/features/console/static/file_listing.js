@@ -9,6 +9,7 @@ import {session} from "./session.js";
 const PAGE_ROWS = 200;
 /** The node's maximum page size. */
 export const ASKED_MAX = 1000;
+const FIND_MS = 250;
 const REFRESH_MS = 2000;
 /** The maximum number of requests for deleted files. Each scans 1,000 versions. */
 const LOOKS_MAX = 5;
@@ -19,6 +20,8 @@ export const listing = {
   folder: "",
   /** The name filter: a prefix within the folder. */
   begin: "",
+  /** The text in the filter's field, which becomes `begin` after a pause. */
+  typed: "",
   /** The order of the rows. It stays when another folder is opened. */
   order: BY_NAME,
   /**
@@ -47,6 +50,9 @@ export const listing = {
 
 let request = null;
 let refreshAt = 0;
+let findTimer = 0;
+/** The name of a file that the list must show when it has loaded, or null. */
+let wanted = null;
 /** The folders whose deleted files the user may not list, and the key with the permissions that it had then. */
 const refused = {key: "", folders: new Set()};
 
@@ -57,8 +63,9 @@ export const isVersioned = () => ["on", "paused"].includes(listing.versioning);
 export function openFolder(bucket, folder) {
   if (bucket === listing.bucket && folder === listing.folder) return;
   if (bucket !== listing.bucket) listing.versioning = null;
-  Object.assign(listing, {bucket, folder, begin: "", starts: [""], read: null, rows: null, next: null, error: null, deleted: [], news: null});
+  Object.assign(listing, {bucket, folder, begin: "", typed: "", starts: [""], read: null, rows: null, next: null, error: null, deleted: [], news: null});
   listing.selected.clear();
+  clearTimeout(findTimer);
   request?.abort();
   // The focused link is about to be removed, so the first row of the new list gets the focus.
   const isFromList = document.activeElement.closest(".list") !== null;
@@ -72,10 +79,27 @@ export function closeFolder() {
   openFolder("", "");
 }
 
-/** List only names that begin with `text`, after the folder's own name. */
-export function find(text) {
-  Object.assign(listing, {begin: text, read: null});
+/** List only names that begin with `text`, after the folder's own name, once the user stops typing. */
+export function findSoon(text) {
+  listing.typed = text;
+  clearTimeout(findTimer);
+  findTimer = setTimeout(find, FIND_MS, text);
+  redraw();
+}
+
+function find(text) {
+  Object.assign(listing, {begin: text, typed: text, read: null});
   goTo([""]);
+}
+
+/** Filter the list by a file's name, if the file may be on another page. Null stands for no file. */
+export function reveal(key) {
+  wanted = key;
+  if (key === null || !listing.rows || listing.loading) return;
+  wanted = null;
+  const {rows, deleted, next, starts, begin, folder} = listing;
+  const isWhole = next === null && starts.length === 1 && key.startsWith(folder + begin);
+  if (!isWhole && ![...rows, ...deleted].some(row => row.name === key)) find(key.slice(folder.length));
 }
 
 /** Show the folder in another order, from its beginning. */
@@ -134,6 +158,12 @@ async function readToSort(bucket, prefix, signal) {
   return {rows, last};
 }
 
+/** Return the present rows of the shown page, or those of all pages if the browser sorts them. */
+export async function readShownRows() {
+  const {bucket, folder, begin, starts, order} = listing;
+  return (await (isByName(order) ? readRows(bucket, folder + begin, starts.at(-1), PAGE_ROWS) : readToSort(bucket, folder + begin))).rows;
+}
+
 /** Read the shown page again. */
 export async function load() {
   request?.abort();
@@ -143,13 +173,12 @@ export async function load() {
   const {bucket, folder, begin, starts, order} = listing;
   loadDeleted(bucket, folder, begin, mine.signal);
   try {
-    if (isByName(order)) {
-      listing.read = null;
-      Object.assign(listing, await readRows(bucket, folder + begin, starts.at(-1), PAGE_ROWS, mine.signal));
-    } else {
-      listing.read = await readToSort(bucket, folder + begin, mine.signal);
-      showSorted();
-    }
+    const told = await (isByName(order) ? readRows(bucket, folder + begin, starts.at(-1), PAGE_ROWS, mine.signal) : readToSort(bucket, folder + begin, mine.signal));
+    if (isByName(order) && !told.rows.length && starts.length > 1) return goTo(starts.slice(0, -1)); // The page's files were deleted.
+    const before = listing.rows;
+    Object.assign(listing, isByName(order) ? {...told, read: null} : {read: told});
+    if (listing.read) showSorted();
+    keepRowFocus(before);
     listing.error = null;
     keepSelected();
   } catch (error) {
@@ -157,6 +186,7 @@ export async function load() {
     listing.error = error;
   }
   listing.loading = false;
+  reveal(wanted);
   redraw();
 }
 
@@ -185,6 +215,38 @@ async function loadDeleted(bucket, folder, begin, signal) {
   redraw();
 }
 
+/** Return the first name after `name` in `rows` that `stays`, or else the last one before it. */
+function nearestName(rows, name, stays) {
+  const names = rows.map(row => row.name);
+  const at = names.indexOf(name);
+  return names.slice(at).find(stays) ?? names.findLast(stays);
+}
+
+/** Focus a control of a row after the next render, unless a dialog has opened. */
+function focusRow(name, control) {
+  requestAnimationFrame(() => requestAnimationFrame(() => {
+    const row = [...document.querySelectorAll(".list tbody tr")].find(({dataset}) => dataset.name === name);
+    const target = row?.querySelector(control) ?? document.querySelector(".list input[type=search]");
+    if (!document.querySelector("dialog[open]")) target?.focus({focusVisible: true});
+  }));
+}
+
+/** Focus the row that follows those with these names, which are about to go. */
+export function focusRowAfter(names) {
+  const gone = new Set(names);
+  focusRow(nearestName(listing.rows ?? [], names[0], name => !gone.has(name)) ?? names[0], "a");
+}
+
+/** Keep the focus on its file when the rows shift. Otherwise the Delete key would ask about another one. */
+function keepRowFocus(before) {
+  const focused = document.activeElement;
+  const name = focused.closest(".list tbody tr")?.dataset.name;
+  if (name === undefined || !before) return;
+  const names = listing.rows.map(row => row.name);
+  if (names[before.findIndex(row => row.name === name)] === name) return;
+  focusRow(nearestName(before, name, each => names.includes(each)) ?? names.at(-1), focused.localName);
+}
+
 /** Drop selected names that are not listed any more. */
 function keepSelected() {
   const names = new Set(listing.rows.map(row => row.name));
@@ -196,7 +258,9 @@ export function refreshSoon(bucket) {
   if (refreshAt || bucket !== listing.bucket) return;
   refreshAt = setTimeout(() => {
     refreshAt = 0;
-    if (bucket === listing.bucket && !listing.loading) load();
+    // A read that has begun already may miss the change.
+    if (listing.loading) refreshSoon(listing.bucket);
+    else if (listing.bucket) load();
   }, REFRESH_MS);
 }
 

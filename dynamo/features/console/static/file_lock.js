@@ -1,14 +1,15 @@
 // The retention and the legal hold of a version, and the dialogs that change them.
 import {html, nothing} from "./vendor/lit-html.js";
+import {once, openChange} from "./actions.js";
 import {get, pathOf, post} from "./api.js";
 import {confirmWarnings} from "./change_warnings.js";
 import {now} from "./cluster_state.js";
 import {choice, openDialog} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {readable} from "./file_names.js";
+import {mayChange} from "./file_state.js";
 import {days, duration, exactTime} from "./format.js";
 import {MODES, modeChoices} from "./retention_fields.js";
-import {may} from "./session.js";
 
 const DAY_S = 86400;
 
@@ -61,8 +62,8 @@ export function fileLock(lock, changed) {
   const row = (name, {error}, isOn, text, button, open) => html`<div class="row">
     <p><b class="setting-state ${isOn ? "on" : ""}">${name}</b><br>
       <span class="dim">${error ? (error.status === 403 ? "Your key may not see this." : `This cannot be read. ${error.message}`) : text}</span></p>
-    ${!error && may("write", lock.bucket, lock.key)
-      ? html`<button class="quiet" aria-label="${name}: ${button}" @click=${() => open(lock, changed)}>${button}</button>` : nothing}</div>`;
+    ${!error && mayChange(lock.bucket, lock.key)
+      ? html`<button class="quiet" aria-label="${name}: ${button}" @click=${once(() => open(lock, changed))}>${button}</button>` : nothing}</div>`;
   const period = retention ? `${MODES[retention.mode][0]}, ${retention.active ? "until" : "ended"} ${exactTime(retention.until)}` : "None";
   return html`<div class="file-lock">
     ${row("Retention", lock.retention, retention?.active, period, retention?.active ? "Change…" : "Set…", editRetention)}
@@ -79,8 +80,23 @@ function describeEnd(until) {
   return `${exactTime(until)} (${seconds > 2 * DAY_S ? days(Math.round(seconds / DAY_S)) : duration(seconds)}${years} from now)`;
 }
 
+/** Read the `name` of a lock again, also for the panel. */
+async function reread(lock, name, part) {
+  lock[name] = await get(pathTo(lock, part));
+  redraw();
+  return lock[name];
+}
+
 function editRetention(lock, changed) {
-  const old = lock.retention.retention?.active ? lock.retention.retention : null;
+  const read = async () => {
+    const {retention} = await reread(lock, "retention", "retention");
+    return retention?.active ? retention : null;
+  };
+  return openChange(read, old => describeRetention(lock, old, changed));
+}
+
+/** Return the dialog's options for a version whose active retention is `old`, or null. */
+function describeRetention(lock, old, changed) {
   const first = {mode: old?.mode ?? "GOVERNANCE", until: old ? localValue(old.until) : ""};
   const isCompliance = old?.mode === "COMPLIANCE";
   // The field has no seconds, so an untouched one would shorten the period.
@@ -94,12 +110,13 @@ function editRetention(lock, changed) {
     ${isCompliance ? html`<p class="dim">Compliance retention can only be extended.</p>` : nothing}
     ${needsBypass(fields) ? html`<label class="choice"><input type="checkbox" name="bypass" required><span><b>Bypass the governance retention</b>
       <span class="dim">Shortening it or changing its mode needs s3:BypassGovernanceRetention.</span></span></label>` : nothing}`;
-  openDialog({
+  return {
     title: html`Retention of <bdi>${readable(lock.key)}</bdi>`,
     button: "Save",
     content: ({fields}) => form({...first, ...fields}),
     act: async ({mode, until, bypass}) => {
       const retention = mode ? {mode, until: endOf(until)} : null;
+      if (old && mode === old.mode && retention.until === old.until) return;
       if (retention && Date.parse(retention.until) <= now()) throw new Error("Choose a time in the future.");
       if (mode === "COMPLIANCE") {
         await confirmWarnings([{kind: "irreversible", message: "COMPLIANCE mode cannot be undone. Nobody, not even the admin, can delete "
@@ -107,11 +124,15 @@ function editRetention(lock, changed) {
       }
       await putLock(lock, "retention", {retention, bypass_governance: Boolean(bypass)}, changed);
     },
-  });
+  };
 }
 
-function toggleHold(lock, changed) {
+async function toggleHold(lock, changed) {
   const isHeld = lock.hold.legal_hold;
+  if ((await reread(lock, "hold", "legal-hold")).legal_hold !== isHeld) {
+    changed();
+    return openDialog({title: "Legal hold", content: () => html`<p>Somebody has ${isHeld ? "removed" : "placed"} the hold already.</p>`});
+  }
   openDialog({
     title: html`${isHeld ? "Remove the legal hold from" : "Place a legal hold on"} <bdi>${readable(lock.key)}</bdi>?`,
     button: isHeld ? "Remove the hold" : "Place the hold",

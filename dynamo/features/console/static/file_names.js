@@ -46,6 +46,11 @@ export function folderOf(key) {
 /** Return the folder that lists a file or a folder. */
 export const parentOf = name => folderOf(name.replace(/\/$/, ""));
 
+export const NO_DOTS = "Dots do not stand for a folder here. Type the whole name.";
+
+/** Return true if a name has a part "." or "..", other than those of the `folder` in which it begins. */
+export const addsDots = (name, folder) => /(^|\/)\.\.?(\/|$)/.test(name.startsWith(folder) ? name.slice(folder.length) : name);
+
 /** Return a file's or folder's name as the list of `folder` shows it. */
 export function shortName(name, folder) {
   const rest = name.slice(folder.length).replace(/\/$/, "");

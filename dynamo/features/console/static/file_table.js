@@ -1,25 +1,21 @@
 // The list of the open folder, one page at a time.
 import {html, nothing, svg} from "./vendor/lit-html.js";
+import {once} from "./actions.js";
 import {deletedFiles, restoreButton} from "./deleted_files.js";
-import {redraw} from "./drawing.js";
-import {openDialog} from "./dialog.js";
 import {copyAndMoveButtons, copyAndRenameButtons} from "./file_copies.js";
-import {find, listing, load, nextPage, previousPage, select, selectAll, sortBy} from "./file_listing.js";
+import {askToDeleteAll, askToDeleteRows} from "./file_deletion.js";
+import {findSoon, listing, load, nextPage, previousPage, select, selectAll, sortBy} from "./file_listing.js";
 import {lockMark} from "./file_lock.js";
 import {linkTo, oneLine, readable, shortName} from "./file_names.js";
 import {isByName, nextOrder} from "./file_order.js";
 import {kindOf} from "./file_preview.js";
-import {deleteAll, deletes, deleteRows} from "./file_tasks.js";
+import {mayChange} from "./file_state.js";
 import {downloadZip} from "./file_zip.js";
 import {showFolderSize} from "./folder_size.js";
 import {count, day, size} from "./format.js";
 import {menu} from "./menu.js";
-import {may, session} from "./session.js";
+import {session} from "./session.js";
 import {showUnfinishedUploads} from "./unfinished_uploads.js";
-
-const FIND_MS = 250;
-/** The number of names listed in the delete confirmation. */
-const NAMES_SHOWN = 5;
 
 const PICTURES = {
   folder: "M2 4h5l1.5 2H14v7H2z",
@@ -29,10 +25,8 @@ const PICTURES = {
   file: "M4 2h5l3 3v9H4zM6 8h4M6 11h4",
 };
 
-let findTimer = 0;
-
 /** Return true if the user may delete the file or the folder of a row. */
-const isMine = row => may("write", listing.bucket, row.name);
+const isMine = row => mayChange(listing.bucket, row.name);
 
 /** Return the list. `open` is the name of the file that is shown beside it, or null. */
 export function fileTable(open) {
@@ -51,19 +45,14 @@ export function fileTable(open) {
 }
 
 function finder() {
-  const typed = event => {
-    const text = event.target.value;
-    clearTimeout(findTimer);
-    findTimer = setTimeout(() => find(text), FIND_MS);
-  };
-  return html`<input type="search" placeholder="Names that begin with…" .value=${listing.begin}
-    aria-label="Find names that begin with" @input=${typed}>`;
+  return html`<input type="search" placeholder="Names that begin with…" .value=${listing.typed}
+    aria-label="Find names that begin with" @input=${event => findSoon(event.target.value)}>`;
 }
 
 function zipButton() {
   const {rows, begin, folder} = listing;
   if (!rows?.length) return nothing;
-  return html`<button @click=${() => downloadZip()}>Download ${begin ? "these" : folder ? "folder" : "all"} as zip</button>`;
+  return html`<button @click=${once(() => downloadZip())}>Download ${begin ? "these" : folder ? "folder" : "all"} as zip</button>`;
 }
 
 function folderMenu() {
@@ -90,13 +79,13 @@ function selectionTools() {
   const only = selected.size === 1 ? chosen()[0] : null;
   const hasMore = selected.size === rows.length && (next !== null || starts.length > 1);
   return html`<b>${count(selected.size)} selected</b>
-    <button @click=${() => downloadZip(chosen())}>Download as zip</button>
-    ${hasMore ? html`<button @click=${() => downloadZip()}>Download all pages</button>` : nothing}
+    <button @click=${once(() => downloadZip(chosen()))}>Download as zip</button>
+    ${hasMore ? html`<button @click=${once(() => downloadZip())}>Download all pages</button>` : nothing}
     ${only?.isFolder ? html`<button @click=${() => showFolderSize(bucket, only.name)}>Folder size</button>` : nothing}
     ${only ? copyAndRenameButtons(bucket, only, () => selectAll([])) : copyAndMoveButtons(bucket, folder, chosen, () => selectAll([]))}
-    ${chosen().every(isMine) ? html`<button @click=${() => askToDelete(bucket, chosen())}>Delete…</button>` : nothing}
-    ${hasMore && may("write", bucket, folder + begin)
-      ? html`<button @click=${() => askToDeleteAll(bucket, folder, begin)}>Delete everything ${begin ? "with this prefix" : "in this folder"}…</button>`
+    ${chosen().every(isMine) ? html`<button @click=${once(() => askToDeleteRows(bucket, chosen()))}>Delete…</button>` : nothing}
+    ${hasMore && mayChange(bucket, folder + begin)
+      ? html`<button @click=${once(() => askToDeleteAll(bucket, folder, begin))}>Delete everything ${begin ? "with this prefix" : "in this folder"}…</button>`
       : nothing}
     <button class="quiet" @click=${() => selectAll([])}>Select none</button>`;
 }
@@ -149,9 +138,12 @@ function picture(row) {
 
 function empty() {
   const {begin, bucket, folder} = listing;
-  if (begin) return html`<p class="empty">No name here begins with “<bdi>${readable(begin)}</bdi>”.</p>`;
+  if (begin) {
+    return html`<div class="empty"><p>No name here begins with “<bdi>${readable(begin)}</bdi>”.</p>
+      <p class="dim">This finds only the beginning of a name in this folder. Upper and lower case must match.</p></div>`;
+  }
   return html`<div class="empty"><p><b>${folder ? "There is nothing in this folder." : "This bucket is empty."}</b></p>
-    ${may("write", bucket, folder) ? html`<p class="dim">Drop files or whole folders here, or press “Upload files”.</p>` : nothing}</div>`;
+    ${mayChange(bucket, folder) ? html`<p class="dim">Drop files or whole folders here, or press “Upload files”.</p>` : nothing}</div>`;
 }
 
 function pages() {
@@ -178,55 +170,11 @@ function pressed(event) {
     select(name, !listing.selected.has(name), event.shiftKey);
   } else if (event.key === "Delete") {
     const some = listing.selected.size ? listing.rows.filter(each => listing.selected.has(each.name)) : [chosen];
-    if (some.every(isMine)) askToDelete(listing.bucket, some);
+    if (some.every(isMine)) once(() => askToDeleteRows(listing.bucket, some))(event);
   } else if (event.key === "Escape") {
     location.hash = linkTo(listing.bucket, listing.folder);
   } else {
     return;
   }
   event.preventDefault();
-}
-
-/** Return whether deleted files can be restored. */
-const undoText = () => (listing.versioning === "on" ? "This bucket keeps old versions, so you can restore them afterwards." : "This cannot be undone.");
-
-/** Delete the files and folders of these rows after confirmation. */
-export function askToDelete(bucket, rows, done = () => {}) {
-  const folders = rows.filter(row => row.isFolder).length;
-  const rest = rows.length - NAMES_SHOWN;
-  openDialog({
-    title: rows.length === 1 ? "Delete this?" : `Delete ${count(rows.length)} of them?`,
-    button: "Delete",
-    isDangerous: true,
-    content: () => html`<ul>${rows.slice(0, NAMES_SHOWN).map(({name}) => html`
-        <li class="wrap"><bdi>${readable(name)}</bdi></li>`)}
-        ${rest > 0 ? html`<li class="dim">and ${count(rest)} more</li>` : nothing}</ul>
-      ${folders ? html`<p>All files in ${folders === 1 ? "the folder" : "the folders"} are deleted too.</p>` : nothing}
-      <p class="dim">${undoText()}</p>`,
-    act: () => {
-      deleteRows(bucket, rows);
-      listing.news = null;
-      listing.selected.clear();
-      redraw();
-      done();
-    },
-  });
-}
-
-/** Delete all files with the prefix `folder + begin` after confirmation. */
-function askToDeleteAll(bucket, folder, begin) {
-  openDialog({
-    title: begin ? "Delete all files with this prefix?" : folder ? "Delete the whole folder?" : "Delete all files of the bucket?",
-    button: "Delete everything",
-    isDangerous: true,
-    isReady: ({sure}) => Boolean(sure),
-    content: () => html`<p class="wrap"><bdi>${readable(folder + begin || bucket)}</bdi></p>
-      <label class="check"><input type="checkbox" name="sure"> Delete all ${begin ? "these" : "its"} files, also those on other pages</label>
-      <p class="dim">${undoText()}</p>`,
-    act: () => {
-      deletes.add([deleteAll(bucket, folder + begin)]);
-      listing.selected.clear();
-      redraw();
-    },
-  });
 }

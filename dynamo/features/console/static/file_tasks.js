@@ -1,14 +1,12 @@
-// The task queues, with uploads, deletes and sibling resolution. They continue while other pages are open.
-import {ApiError, ask, errorOf, get, pathOf, send} from "./api.js";
+// The task queues, and the tasks that delete files. They continue while other pages are open.
+import {get, pathOf, send} from "./api.js";
 import {ASKED_MAX, refreshSoon} from "./file_listing.js";
-import {ignoreReplaced, newIdempotencyKey, put, SILENCE_MS, within} from "./long_requests.js";
-import {choosePartBytes, MultipartUpload} from "./multipart_upload.js";
+import {writeOver} from "./file_state.js";
+import {newIdempotencyKey, SILENCE_MS, within} from "./long_requests.js";
 import {keepWork} from "./session.js";
 import {TaskQueue} from "./task_queue.js";
 import {drawTasks, showQueue} from "./task_panel.js";
 
-/** The largest sibling that the browser rewrites to resolve a conflict. */
-export const KEPT_BYTES_MAX = 1e9;
 const PROBE_MS = 3000;
 /** The files of one bulk delete. Nodes take 1,000, but Cancel waits for the running requests. */
 const BATCH_FILES = 100;
@@ -35,99 +33,11 @@ addEventListener("beforeunload", event => {
   if (queues.some(queue => queue.isBusy)) event.preventDefault();
 });
 
-/** Upload files to a folder. Each has a `path` below the folder, and the `file` itself. */
-export function upload(bucket, folder, files) {
-  uploads.add(files.map(({path, file}) => uploadTask(bucket, folder + path, file)));
-}
-
-function uploadTask(bucket, key, file) {
-  const task = {bucket, name: key, size: file?.size ?? 0, keptBytes: 0, retryKey: newIdempotencyKey()};
-  task.discard = () => task.multipart?.discard();
-  task.run = async (signal, progress) => {
-    if (!task.multipart) {
-      const partBytes = await choosePartBytes(task.size, within(signal));
-      if (partBytes) task.multipart = new MultipartUpload(bucket, key, file, partBytes);
-    }
-    // The causal context limits what the upload replaces, so a concurrent write becomes a sibling.
-    // A retry must reuse the context of the first attempt.
-    task.context ??= await look(task, signal);
-    if (task.exists !== false && !task.mayReplace) return false;
-    await requireUnchanged(task, file);
-    const headers = {"Idempotency-Key": task.retryKey};
-    if (task.context) headers["X-Dynamo-Context"] = task.context;
-    if (file.type) headers["Content-Type"] = file.type;
-    const sending = task.multipart ? sendInParts(task, headers, signal, progress) : put(pathOf(bucket, key), file, headers, signal, progress);
-    await sending.catch(async error => {
-      // The browser reports a changed file as a network error.
-      if (error.status === 0) await requireUnchanged(task, file);
-      ignoreReplaced(error);
-    });
-    refreshSoon(bucket);
-    return true;
-  };
-  return task;
-}
-
-async function sendInParts(task, headers, signal, progress) {
-  try {
-    await task.multipart.send(headers, signal, progress);
-  } finally {
-    // An upload of hours may meet many failures. Only those without progress add up.
-    if (task.multipart.storedBytes > task.keptBytes) task.tries = 0;
-    task.keptBytes = task.multipart.storedBytes;
-  }
-}
-
-/**
- * Return a file's causal context and set `task.exists`. Without read permission, the context is ""
- * and `exists` is null.
- */
-async function look(task, signal) {
-  const path = pathOf(task.bucket, task.name);
-  const response = await ask("HEAD", path, {signal: within(signal)});
-  task.exists = response.ok || response.status === 300;
-  const context = response.headers.get("X-Dynamo-Context");
-  if (context) return context;
-  try {
-    // A response to HEAD has no text, so ask again for the reason.
-    await send("GET", path, {headers: {Range: "bytes=0-0"}, signal: within(signal)});
-  } catch (error) {
-    if (error.code !== "access_denied") throw error;
-    task.exists = null;
-    return "";
-  }
-  throw errorOf(response.status, null, response.headers.get("Retry-After"));
-}
-
-async function requireUnchanged(task, file) {
-  try {
-    await file.slice(0, 1).arrayBuffer();
-  } catch {
-    await task.discard();
-    throw new ApiError(400, "unreadable", "This file cannot be read. It may have been moved or changed. Choose it again.");
-  }
-}
-
-/**
- * Resolve a conflict by rewriting one sibling with a context that covers all siblings. Then call
- * `done`.
- */
-export function keepSibling(bucket, key, version, context, done) {
-  const retryKey = newIdempotencyKey();
-  let body = null;
-  const run = async (signal, progress) => {
-    body ??= await (await send("GET", version.path, {signal})).blob();
-    const headers = {"Idempotency-Key": retryKey, "X-Dynamo-Context": context};
-    for (const [name, value] of storedHeaders(version.headers)) headers[name] = value;
-    await put(pathOf(bucket, key), body, headers, signal, progress).catch(ignoreReplaced);
-    refreshSoon(bucket);
-    done();
-  };
-  uploads.add([{bucket, name: key, size: version.size, run}]);
-}
-
 /** Delete the files of rows of a list. For a folder, delete all files whose names begin with it. */
 export function deleteRows(bucket, rows) {
+  const [{name, seen}] = rows;
+  // The bulk request takes no conditions.
+  if (rows.length === 1 && seen) return deletes.add(seen.exists === false ? [] : [deleteTask(bucket, name, {"Idempotency-Key": newIdempotencyKey()}, seen)]);
   const keys = rows.filter(row => !row.isFolder).map(row => row.name);
   deletes.add([...rows.filter(row => row.isFolder).map(row => deleteAll(bucket, row.name)), ...deleteTasks(bucket, keys)]);
 }
@@ -177,17 +87,17 @@ function batchDeleteTask(bucket, keys, headers) {
   return task;
 }
 
-function deleteTask(bucket, key, headers) {
+/** Return a task that deletes a file, unless the node notices that it differs from the state `seen`. */
+function deleteTask(bucket, key, headers, seen = {exists: null}) {
   const run = async signal => {
-    await send("DELETE", pathOf(bucket, key), {headers, signal: within(signal)});
-    refreshSoon(bucket);
+    try {
+      await writeOver(bucket, seen, guard => send("DELETE", pathOf(bucket, key), {headers: {...headers, ...guard}, signal: within(signal)}));
+    } catch (error) {
+      if (error.code === "precondition_failed") throw new Error("Somebody has changed this file meanwhile, so it was not deleted.");
+      if (error.code !== "no_such_file") throw error;
+    } finally {
+      refreshSoon(bucket);
+    }
   };
   return {bucket, name: key, size: 0, run};
-}
-
-/** Return the headers that a version was stored with, as pairs of name and value. */
-export function storedHeaders(headers) {
-  const stored = /^(content-(type|encoding|language|disposition)|cache-control|expires|x-dynamo-meta-.*)$/;
-  const isDefault = (name, value) => name === "cache-control" && value === "private, dynamo-default";
-  return [...headers].filter(([name, value]) => stored.test(name) && !isDefault(name, value));
 }

@@ -8,11 +8,12 @@ import {openDialog} from "./dialog.js";
 import {chosenFiles, readDrop} from "./dropped_files.js";
 import {fileDetails, openFile} from "./file_details.js";
 import {closeFolder, load, listing, openFolder, refreshSoon} from "./file_listing.js";
-import {foldersTo, linkTo, readable, readLink, shortName} from "./file_names.js";
+import {addsDots, foldersTo, linkTo, NO_DOTS, readable, readLink, shortName} from "./file_names.js";
+import {mayChange} from "./file_state.js";
 import {fileTable} from "./file_table.js";
-import {upload} from "./file_tasks.js";
+import {upload} from "./file_uploads.js";
 import {askFor} from "./login_fields.js";
-import {foldersIn, homeFolder, may, mayMakeBuckets, seesCluster, session} from "./session.js";
+import {foldersIn, homeFolder, mayMakeBuckets, seesCluster, session} from "./session.js";
 
 export const title = "Files";
 
@@ -68,12 +69,15 @@ export function show(path) {
     ${bucket ? head(bucket, folder) : html`<div class="title"><h1 tabindex="-1">Files</h1>${newBucketButton("New bucket", "main")}</div>`}
     <div class="columns">
       ${bucket && session.client !== "nobody" ? html`<div class="side">${bucketList(bucket)}${bucketCard(bucket)}</div>` : nothing}
-      <section class="card list" aria-label=${bucket ? "Files" : "Buckets"}>${bucket ? [ownFolders(bucket, folder), fileTable(key)] : start()}</section>
+      <section class="card list" aria-label=${bucket ? "Files" : "Buckets"}>${bucket ? [migrationNotice(bucket), ownFolders(bucket, folder), fileTable(key)] : start()}</section>
       ${key === null ? nothing : fileDetails()}
     </div>
     ${bucket ? nothing : deletedBucketsCard(loadBuckets)}
   </div>`;
 }
+
+const migrationNotice = bucket => (bucketNamed(bucket)?.migrating
+  ? html`<p class="notice">Files cannot be uploaded, changed or deleted while this bucket is being migrated.</p>` : nothing);
 
 /** Render links to the user's own folders in a bucket, unless one of them is open. They may still be empty. */
 function ownFolders(bucket, open) {
@@ -141,7 +145,7 @@ function head(bucket, folder) {
         at === 1 && left ? html`<span class="dim">/ …</span>` : nothing,
         crumb(name, shortName(name, folders[folders.indexOf(name) - 1] ?? "")),
       ])}${opennessOf(bucket) ? html`<span class="badge calm">${opennessOf(bucket)}</span>` : nothing}</h1>
-    ${may("write", bucket, folder) && !isClosed(bucket) ? html`<button @click=${() => newFolder(bucket, folder)}>New folder</button>
+    ${mayChange(bucket, folder) && !isClosed(bucket) ? html`<button @click=${() => newFolder(bucket, folder)}>New folder</button>
       ${chooser("Upload folder", "", true)} ${chooser("Upload files", "main", false)}` : nothing}
   </div>`;
 }
@@ -150,6 +154,7 @@ function head(bucket, folder) {
 function chooser(text, kind, isFolder) {
   const choose = event => event.currentTarget.nextElementSibling.click();
   const chosen = event => {
+    if (isFolder && !event.target.files.length) sayNoFile();
     upload(listing.bucket, listing.folder, chosenFiles(event.target));
     event.target.value = "";
   };
@@ -161,9 +166,10 @@ function newFolder(bucket, folder) {
   openDialog({
     title: "New folder",
     button: "Open it",
-    isReady: ({name}) => Boolean(name),
+    isReady: ({name}) => Boolean(name) && !addsDots(name, ""),
     content: ({fields}) => html`
       <label>Name <input name="name" autofocus autocomplete="off"></label>
+      <p class="warn" role="status">${addsDots(fields.name ?? "", "") ? NO_DOTS : nothing}</p>
       <p class="dim">The store has no folders. A file named
         “<bdi>${readable(folder + (fields.name || "2026"))}/cat.jpg</bdi>” is shown in a folder. So the folder
         is there as soon as you put a file into it.</p>`,
@@ -174,7 +180,7 @@ function newFolder(bucket, folder) {
 }
 
 /** Return true if the user may put files into the open folder. */
-const takesFiles = () => listing.bucket !== "" && may("write", listing.bucket, listing.folder);
+const takesFiles = () => listing.bucket !== "" && mayChange(listing.bucket, listing.folder);
 
 function over(event) {
   if (!event.dataTransfer.types.includes("Files")) return;
@@ -196,7 +202,10 @@ async function dropped(event) {
   const {bucket, folder} = listing;
   isDropping = false;
   redraw();
-  if (!takesFiles() || (await readDrop(event.dataTransfer, files => upload(bucket, folder, files)))) return;
+  if (takesFiles() && !(await readDrop(event.dataTransfer, files => upload(bucket, folder, files)))) sayNoFile();
+}
+
+function sayNoFile() {
   const content = () => html`<p>The store keeps files only, and a folder exists as long as a file is in it.</p>`;
   openDialog({title: "There was no file to upload", content});
 }

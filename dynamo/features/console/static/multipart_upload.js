@@ -53,13 +53,17 @@ export class MultipartUpload {
     Object.assign(this, {bucket, key, file, partBytes});
   }
 
-  /** Send the missing parts and complete the upload. `headers` are those of a PUT of the whole file. */
-  async send(headers, signal, progress) {
+  /**
+   * Send the missing parts, await `beforeCompletion()`, and complete the upload. `headers` are those of a PUT of the
+   * whole file, and `guard` has its context or condition.
+   */
+  async send(headers, guard, beforeCompletion, signal, progress) {
     try {
       this.#id ??= await this.#create(headers);
       const path = partsPath(this.bucket, this.key, this.#id);
       await this.#sendParts(path, signal, progress);
-      await postAndWait(path, {parts: this.#parts, size: this.file.size}, headers, signal);
+      await beforeCompletion();
+      await postAndWait(path, {parts: this.#parts, size: this.file.size}, {...headers, ...guard}, signal);
     } catch (error) {
       if (["no_such_upload", "invalid_part"].includes(error.code)) await this.discard();
       throw error;
@@ -76,7 +80,7 @@ export class MultipartUpload {
   }
 
   /** Return the id of a new upload. A cancellation waits for it, because it needs the id to clean up. */
-  async #create({"X-Dynamo-Context": _, ...headers}) {
+  async #create(headers) {
     const response = await send("POST", pathOf(this.bucket, this.key, "uploads"), {headers, signal: AbortSignal.timeout(SILENCE_MS)});
     return (await response.json()).upload;
   }

@@ -14,15 +14,25 @@ const PAUSE_MS = 200;
 /** Error codes for files whose old versions no longer exist. */
 const GAPS = ["not_kept", "maybe_not_kept"];
 
+/** Convert the UTC timestamps in a message to local time. */
+const inLocalTime = text => text.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, iso => time(iso));
+
+const postRestore = (bucket, request) => post(`${pathOf(bucket)}/restore`, request).catch(error => {
+  throw Object.assign(error, {message: inLocalTime(error.message)});
+});
+
 /** Restore one file: its `version`, or without one its last content. Return the node's remarks as a text. */
-export const restoreFile = (bucket, key, version) => post(`${pathOf(bucket)}/restore`, {key, version})
-  .then(told => (told.files[0].remarks ?? []).map(remark => remark.detail).join(" "));
+export async function restoreFile(bucket, key, version) {
+  const {files: [file]} = await postRestore(bucket, {key, version});
+  if (file.outcome === "unchanged") throw new Error(`“${readable(key)}” exists again, and was left as it is.`);
+  return (file.remarks ?? []).map(remark => remark.detail).join(" ");
+}
 
 /** Run a restore page by page. Call `told(sum)` after each page, and stop if it returns false. */
 async function restoreParts(bucket, wanted, told) {
-  const sum = {restored: 0, deleted: 0, unchanged: 0, newer: 0, failed: 0, examples: [], failure: null, remarks: new Map(), next: ""};
+  const sum = {restored: 0, deleted: 0, unchanged: 0, newer: 0, failed: 0, examples: [], changes: [], failure: null, remarks: new Map(), next: ""};
   do {
-    const part = await post(`${pathOf(bucket)}/restore`, {...wanted, start_after: sum.next});
+    const part = await postRestore(bucket, {...wanted, start_after: sum.next});
     for (const file of part.files) {
       const isGap = GAPS.includes(file.code);
       if (!isGap) sum[file.outcome] += 1;
@@ -31,6 +41,7 @@ async function restoreParts(bucket, wanted, told) {
         if (!sum.remarks.has(code)) sum.remarks.set(code, {key: file.key, detail, others: -1});
         sum.remarks.get(code).others += 1;
       }
+      if (wanted.dry_run && ["restored", "deleted"].includes(file.outcome)) sum.changes.push([file.key, file.changed, file.from]);
       if (file.outcome === "restored" && sum.examples.length < NAMES_SHOWN) sum.examples.push(file);
     }
     Object.assign(sum, {next: part.next, wholeSince: part.whole_since, keptDays: part.kept_days});
@@ -40,9 +51,6 @@ async function restoreParts(bucket, wanted, told) {
 
 /** Format a timestamp for a datetime-local input. */
 const localTime = ms => new Date(ms - new Date(ms).getTimezoneOffset() * 60000).toISOString().slice(0, 19);
-
-/** Convert the UTC timestamps in an error message to local time. */
-const inLocalTime = text => text.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, iso => time(iso));
 
 /** Return the request for the fields of the dialog, or null while the time is not complete. */
 function requestOf(prefix, {how, moment, exact}) {
@@ -56,13 +64,23 @@ function requestOf(prefix, {how, moment, exact}) {
 export function askToRestore(bucket, prefix, done, how = "deleted") {
   const state = {asked: "", plan: null, error: "", done: null};
   const before = localTime(now() - 3600000);
-  const plan = async (wanted, asked) => {
+  const readPlan = (wanted, asked) => {
     let looks = 0;
-    const goesOn = () => state.asked === asked && (looks += 1) < LOOKS_MAX;
+    return restoreParts(bucket, {...wanted, dry_run: true}, () => state.asked === asked && (looks += 1) < LOOKS_MAX);
+  };
+  const plan = async (wanted, asked) => {
     if (state.asked !== asked) return;
-    const found = await restoreParts(bucket, {...wanted, dry_run: true}, goesOn).then(sum => ({plan: sum}), error => ({error: inLocalTime(error.message)}));
+    const found = await readPlan(wanted, asked).then(sum => ({plan: sum}), error => ({error: error.message}));
     if (state.asked === asked) Object.assign(state, found);
     dialog.draw();
+  };
+  const requireSamePlan = async wanted => {
+    const {plan: seen, asked} = state;
+    const present = await readPlan(wanted, asked);
+    if (state.asked !== asked) throw new Error("Your choice has changed, so nothing was restored.");
+    if (JSON.stringify(present.changes) === JSON.stringify(seen?.changes)) return;
+    Object.assign(state, {plan: present, error: ""});
+    throw new Error(`${seen ? "Files have changed meanwhile, so nothing" : "Nothing"} was restored yet. Check the preview, and confirm again.`);
   };
   const content = ({fields, isBusy}) => {
     const wanted = requestOf(prefix, {how, moment: before, ...fields});
@@ -88,13 +106,16 @@ export function askToRestore(bucket, prefix, done, how = "deleted") {
     isReady: fields => requestOf(prefix, fields) !== null,
     content,
     act: async fields => {
-      const sum = await restoreParts(bucket, requestOf(prefix, fields), part => {
+      const wanted = requestOf(prefix, fields);
+      await requireSamePlan(wanted);
+      if (!dialog.isOpen()) return;
+      const sum = await restoreParts(bucket, wanted, part => {
         state.done = part;
         dialog.draw();
         return dialog.isOpen();
       });
       done(summary(sum, prefix));
-      if (sum.failure) throw new Error(`Not restored: ${files(sum.failed)}, such as “${readable(sum.failure.key)}”. ${sum.failure.detail}`);
+      if (sum.failure) throw new Error(`Not restored: ${files(sum.failed)}, such as “${readable(sum.failure.key)}”. ${inLocalTime(sum.failure.detail)}`);
     },
   });
 }
@@ -119,7 +140,7 @@ function outlook({plan, error}, prefix) {
 /** Return warnings about files that cannot be restored exactly. */
 function caveats({remarks, wholeSince}, prefix) {
   const said = [...remarks.values()].map(({key, detail, others}) =>
-    `“${readable(key.slice(prefix.length) || key)}”${others ? ` and ${count(others)} more` : ""}: ${detail}`);
+    `“${readable(key.slice(prefix.length) || key)}”${others ? ` and ${count(others)} more` : ""}: ${inLocalTime(detail)}`);
   return wholeSince ? [...said, `Files that were deleted before ${time(wholeSince)} may be unrecoverable.`] : said;
 }
 

@@ -12,7 +12,7 @@ let timer = 0;
 export function searchField() {
   return html`<form class="search" role="search" @submit=${find}>
     <input type="search" name="file" list="files-found" placeholder="Where is the file…" autocomplete="off"
-      aria-label="Where is the file? Type its bucket, a slash and its name." aria-keyshortcuts="/" @input=${typed}>
+      aria-label="Where is the file? Type its name, or its bucket, a slash and its whole name." aria-keyshortcuts="/" @input=${typed}>
     <kbd aria-hidden="true">/</kbd>
     <datalist id="files-found">${offered.map(path => html`<option value=${path}></option>`)}</datalist>
   </form>`;
@@ -24,7 +24,9 @@ export const whereIs = (bucket, key) => `#/where/${[bucket, ...key.split("/")].m
 function find(event) {
   event.preventDefault();
   const [bucket, ...key] = event.target.elements.file.value.trim().replace(/^\//, "").split("/");
-  if (bucket && key.join("")) location.hash = whereIs(bucket, key.join("/"));
+  if (!bucket) return;
+  const path = [bucket, ...key].map(encodeURIComponent).join("/");
+  location.hash = `#/${key.at(-1) === "" ? "files" : "where"}/${path}`;
 }
 
 function typed(event) {

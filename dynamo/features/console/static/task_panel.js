@@ -1,8 +1,9 @@
 // The panel with the tasks in progress, shown on every page. It renders separately,
 // because its numbers change many times a second.
 import {html, nothing, render} from "./vendor/lit-html.js";
-import {count, duration, files, size} from "./format.js";
+import {bucketNamed} from "./bucket_list.js";
 import {oneLine, readable} from "./file_names.js";
+import {count, day, duration, files, size} from "./format.js";
 import {session} from "./session.js";
 
 const DRAW_MS = 150;
@@ -116,17 +117,22 @@ const targetOf = task => task.target ?? task.name;
 
 /** Ask whether to replace files that exist, or whose existence the user's key cannot check. */
 function question(queue) {
-  const {aside} = queue;
-  const isKnown = aside.every(task => task.exists);
+  // An answer holds only for the files, and their states, that the question has shown.
+  const aside = [...queue.aside];
+  const asked = new Map(aside.map(task => [task, task.seen]));
+  const isKnown = aside.every(task => task.seen.exists || task.target);
   const replace = tasks => {
-    for (const task of tasks) task.mayReplace = true;
-    queue.again(tasks);
+    const agreed = tasks.filter(task => task.seen === asked.get(task));
+    for (const task of agreed) task.mayReplace = true;
+    queue.again(agreed);
   };
   const one = aside.length === 1;
   return html`<div class="notice">
     <p>${isKnown ? html`${one ? html`<bdi>${readable(targetOf(aside[0]))}</bdi> exists` : `${files(aside.length)} exist`} already.`
       : html`Your key may not see if ${one ? html`<bdi>${readable(aside[0].name)}</bdi> exists` : "these files exist"} already. An upload replaces what is there.`}
+      ${aside.some(task => task.hasChanged) ? `Somebody has written ${one ? "it" : "some of them"} meanwhile.` : nothing}
       Nothing was changed there yet.</p>
+    ${one && aside[0].seen.etag ? html`<p class="dim">The stored file has ${size(aside[0].seen.size)}, and was changed ${day(aside[0].seen.modified)}.</p>` : nothing}
     ${one ? nothing : html`<details><summary>Show them</summary>${list(aside, task => html`
       <button @click=${() => replace([task])}>Replace</button>`, targetOf)}</details>`}
     <button @click=${() => replace(aside)}>${isKnown ? "Replace" : "Upload"} ${one ? "it" : "them"}</button>
@@ -134,11 +140,19 @@ function question(queue) {
   </div>`;
 }
 
+/** Return a task's error. The node words the refusal of a quota for the command line. */
+function describeFailure({error, bucket}) {
+  if (error.code !== "bucket_full") return error.message;
+  const most = bucketNamed(bucket)?.max_bytes;
+  return `This file would exceed the bucket's size limit${most == null ? "" : ` of ${size(most)}`}. Old versions and unfinished uploads count too. `
+    + "Delete files, or have an owner raise the limit under Settings.";
+}
+
 function failures(queue) {
   const {failed} = queue;
   return html`<div class="notice bad">
     <p>${files(failed.length)} failed.</p>
-    ${list(failed, task => html`<span>${task.error}</span>
+    ${list(failed, task => html`<span>${describeFailure(task)}</span>
       <button @click=${() => queue.again([task])}>Retry</button>`)}
     ${failed.length > 1 ? html`<button @click=${() => queue.again(failed)}>Retry all</button>` : nothing}
   </div>`;

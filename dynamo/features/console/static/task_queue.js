@@ -134,7 +134,7 @@ export class TaskQueue {
       this.waiting.unshift(task);
       this.#pause(error, 2 ** (task.tries - 1));
     } else {
-      task.error = error.message;
+      task.error = error;
       this.#setAside(task, this.failed);
     }
   }
@@ -164,22 +164,22 @@ export class TaskQueue {
 
   /** Run tasks again that failed, or that waited for a decision. */
   again(tasks) {
-    const chosen = [...tasks];
-    this.#forget(chosen);
-    this.add(chosen);
+    this.add(this.#takeBack(tasks));
   }
 
   /** Give up tasks that failed, or that waited for a decision. */
   drop(tasks) {
-    for (const task of tasks) task.discard?.();
-    this.#forget(tasks);
+    for (const task of this.#takeBack(tasks)) task.discard?.();
   }
 
-  #forget(tasks) {
+  /** Remove tasks from `failed` and `aside`, and return those that were there. An earlier click may have taken them. */
+  #takeBack(tasks) {
     const chosen = new Set(tasks);
+    const taken = [...this.failed, ...this.aside].filter(task => chosen.has(task));
     this.failed = this.failed.filter(task => !chosen.has(task));
     this.aside = this.aside.filter(task => !chosen.has(task));
     this.#changed();
+    return taken;
   }
 
   /** Abort running tasks and drop queued ones. Completed tasks are not undone. */
