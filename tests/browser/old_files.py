@@ -67,7 +67,7 @@ class Store(ServedCluster):
         super().__init__(1)
         self._clock = self.world.hosts["n1"].wall_clock
         # A browser caches no response whose date is long past.
-        self._skip(max(0.0, time.time() - 10 * DAY_S - self._clock()))
+        self._skip(max(0.0, time.time() - 10 * DAY_S - self._clock()))  # noqa: TID251
         for name, properties in BUCKETS.items():
             self.call("PUT", name, properties)
         self.call("PUT", "kept/settings", {"versioning": "on", "locks": True})

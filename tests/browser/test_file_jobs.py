@@ -248,7 +248,7 @@ async def test_a_successful_status_does_not_hide_an_unfinished_rename(bucket):
     page = bucket.open()
     for key, result, text in (
         ("a", {"source_deleted": False}, "so both files stay"),
-        ("b", {"status": 507, "code": "bucket_full", "detail": "It is full."}, "It is full."),
+        ("b", {"status": 507, "code": "bucket_full", "detail": "It is full."}, "size limit"),
     ):
         getter = f"{{get: () => ({json.dumps(result)})}}"
         page.js(f"void Object.defineProperty(XMLHttpRequest.prototype, 'response', {getter})")
@@ -296,7 +296,7 @@ async def test_an_old_version_stays_if_it_becomes_current_during_the_question(bu
     path = f"buckets/{bucket.name}/versions/{quote(NAME, safe='')}?version={new_id}"
     await ask(bucket.node, "DELETE", path, **AS_OWNER)
     page.click_button("Delete for good", "dialog")
-    expect(page, "This version was not deleted")
+    expect(page, "nothing of it remains")
     assert await bucket.list_field("id", "versions", NAME) == [old_id]
 
 
@@ -425,3 +425,18 @@ def test_a_proxy_gets_time_to_pass_on_an_upload(bucket, tmp_path):
     page.choose(write_file(tmp_path / "film", REQUEST_BYTES))
     page.wait_for_text("Uploaded 1 file")
     assert 60_000 + REQUEST_BYTES / 512 in page.js("timeouts")
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_failed_change_of_period_leaves_no_link(bucket):
+    await bucket.store("a")
+    page = bucket.open("a")
+    page.click_button("Share", ".details")
+    page.wait_for_text("Copy link")
+    page.call("Network.setBlockedURLs", urls=["*/v1/links"])
+    page.js("(s => (s.value = 86400, s.dispatchEvent(new Event('change'))))(document.activeElement)")
+    expect(page, "The node is not responding.")
+    assert page.text(".share-link") == "…"
+    page.call("Network.setBlockedURLs", urls=[])
+    page.click_button("Try again", "dialog")
+    page.wait("document.querySelector('.share-link').textContent.includes('Expires=86400')")

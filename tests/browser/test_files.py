@@ -97,6 +97,7 @@ def test_sorting_covers_all_pages_and_says_where_it_ends(page: Page, count: int)
 def test_tags_are_added_and_removed(page: Page) -> None:
     use(page, "<img")
     use(page, "Add tags")
+    page.wait("document.querySelector('dialog')")
     page.write("stage")
     use(page, "Add a tag")
     page.write("__proto__")

@@ -21,6 +21,12 @@ SMALL_PARTS = """(real => window.fetch = async (path, options) => {
   if (path !== "v1/limits") return response;
   return Response.json({...await response.json(), max_request_bytes: 5 * 2 ** 20});
 })(fetch)"""
+MIGRATING = """(real => window.fetch = async (path, options) => {
+  const response = await real(path, options);
+  if (path !== "v1/buckets") return response;
+  const {buckets} = await response.json();
+  return Response.json({buckets: buckets.map(b => ({...b, migrating: b.name === "arriving"}))});
+})(fetch)"""
 
 
 @pytest.fixture(scope="module")
@@ -162,3 +168,14 @@ def test_one_file_moves_to_another_bucket_but_not_to_dots(store: Store, page: Pa
     click_twice(page, "Move", "dialog")
     page.wait_for_text("Moved 1 file")
     assert (store.read("kept", "one/item"), store.read("split", "one/item")) == ([], ["one"])
+
+
+def test_a_bucket_that_is_being_migrated_offers_no_change(store: Store, page: Page) -> None:
+    store.call("PUT", "arriving")
+    store.write("arriving", "item", "one")
+    page.js(MIGRATING)
+    page.js("dispatchEvent(new Event('focus')), settle()")
+    visit(page, "arriving/item")
+    assert "while this bucket is being migrated" in page.text(".list")
+    offered = page.text(".head") + page.text(".details")
+    assert [word for word in ("Upload", "Rename", "Delete", "Add tags") if word in offered] == []

@@ -238,7 +238,6 @@ async def test_one_login_shows_the_cluster_and_the_files(node, browser):
     page.js("location.hash = '#/files/'")
     use(page, "New bucket")
     fill(page, name="made")
-    page.press("Tab")  # This passes the choice for S3.
     page.press("Tab")
     page.press(" ")
     page.press("Enter")
