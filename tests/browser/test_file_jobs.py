@@ -434,7 +434,7 @@ async def test_a_failed_change_of_period_leaves_no_link(bucket):
     page.click_button("Share", ".details")
     page.wait_for_text("Copy link")
     page.call("Network.setBlockedURLs", urls=["*/v1/links"])
-    page.js("(s => (s.value = 86400, s.dispatchEvent(new Event('change'))))(document.activeElement)")
+    page.press("ArrowDown")
     expect(page, "The node is not responding.")
     assert page.text(".share-link") == "…"
     page.call("Network.setBlockedURLs", urls=[])
