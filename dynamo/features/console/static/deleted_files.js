@@ -2,10 +2,10 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {once} from "./actions.js";
 import {byAuthor} from "./authors.js";
-import {keepFocus} from "./dialog.js";
 import {isVersioned, listing, load} from "./file_listing.js";
 import {linkTo, oneLine, shortName} from "./file_names.js";
 import {mayChange} from "./file_state.js";
+import {keepFocus} from "./focus.js";
 import {count, day, names} from "./format.js";
 import {askToRestore, restoreFile} from "./restore.js";
 

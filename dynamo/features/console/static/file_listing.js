@@ -1,8 +1,8 @@
 // The open folder: one page of its list, and what is selected in it.
 import {get, pathOf} from "./api.js";
-import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {BY_NAME, inOrder, isByName, SORTED_MAX} from "./file_order.js";
+import {keepFocus} from "./focus.js";
 import {session} from "./session.js";
 
 /** Rows of a page. More would make the page slow, and nobody reads them. */

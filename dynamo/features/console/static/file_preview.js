@@ -2,8 +2,8 @@
 // as plain text, PDFs in the browser's viewer, and HTML not at all.
 import {html, nothing} from "./vendor/lit-html.js";
 import {ApiError, send} from "./api.js";
-import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
+import {keepFocus} from "./focus.js";
 import {size} from "./format.js";
 
 const TEXT_BYTES = 65536;

@@ -2,11 +2,11 @@
 import {html, nothing} from "./vendor/lit-html.js";
 import {once} from "./actions.js";
 import {pathOf} from "./api.js";
-import {keepFocus} from "./dialog.js";
 import {redraw} from "./drawing.js";
 import {downloadLink} from "./file_download.js";
 import {preview} from "./file_preview.js";
 import {isSameState, mayChange, readState} from "./file_state.js";
+import {keepFocus} from "./focus.js";
 import {size, time} from "./format.js";
 import {newIdempotencyKey, postAndWait} from "./long_requests.js";
 
