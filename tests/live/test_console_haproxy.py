@@ -139,20 +139,29 @@ def upload(tab, bucket, *paths):
         tab.wait(f"document.querySelector('.list [data-name={json.dumps(path.name)}]')")
 
 
+def press(tab, selector):
+    """Press a button as soon as it is there. The mouse would miss one that is being moved."""
+    tab.wait(f"!document.querySelector({json.dumps(f'{selector}:enabled')}).click()")
+
+
+def fill(tab, form, **fields):
+    for name, text in fields.items():
+        tab.wait(f"!document.querySelector('{form} [name={name}]').focus()")
+        tab.write(text)
+
+
 def open_setting(tab, bucket, name):
     tab.js(f"location.hash = '#/settings/{bucket}'")
     tab.wait(f"document.querySelector('.settings h1').innerText.includes('{bucket}')")
-    tab.wait(f"""!document.querySelector('button[aria-label^="{name}: "]').click()""")
+    press(tab, f"button[aria-label^='{name}: ']")
 
 
 def submit(tab, **fields):
     """Type into the fields of the open dialog, and press its button."""
     tab.wait("document.querySelector('dialog[open] input')")
     tab.js("document.querySelector('dialog[open] details')?.setAttribute('open', '')")
-    for name, text in fields.items():
-        tab.click(f"dialog[open] [name={name}]")
-        tab.write(text)
-    tab.click("dialog[open] .buttons .main:enabled")
+    fill(tab, "dialog[open]", **fields)
+    press(tab, "dialog[open] .buttons .main")
 
 
 @NEEDS_PROVIDER
@@ -216,7 +225,7 @@ async def test_a_webhook_gets_signed_events_over_tls(cluster, page, webhook, tmp
 async def test_the_serving_node_is_reached_although_its_stream_makes_it_the_busiest(cluster, page):
     node = page.wait("document.querySelector('.seen-by b').innerText")
     page.js(f"location.hash = '#/node/{node}'")
-    page.click("[aria-label='Pause: Disk scrub']")
+    press(page, "[aria-label='Pause: Disk scrub']")
     page.wait("""document.querySelector("[aria-label='Resume: Disk scrub']")""")
 
     def list_tasks(name):
@@ -230,6 +239,17 @@ async def test_the_serving_node_is_reached_although_its_stream_makes_it_the_busi
         assert (await list_tasks(unknown)).code == "other_node"
 
 
+@NEEDS_PROVIDER
+def test_after_a_logout_the_issuer_asks_who_the_user_is(page):
+    button = "[...document.querySelectorAll('button')].find(b => b.textContent === '%s')"
+    page.leave_by(f"{button % 'Log out'}.click()")
+    page.wait(button % "Continue with Company")
+    page.leave_by(f"{button % 'Continue with Company'}.click()")
+    assert page.js("location.pathname").startswith("/interaction/")
+    page.leave_by("user.value = 'olga'; user.form.submit()")
+    page.wait_for_text("olga (admin)")
+
+
 @pytest.mark.needs("firefox")
 @pytest_twisted.ensureDeferred
 async def test_firefox_uploads_previews_and_changes_a_setting(cluster, tmp_path_factory, tmp_path):
@@ -240,9 +260,7 @@ async def test_firefox_uploads_previews_and_changes_a_setting(cluster, tmp_path_
     files = sorted(tmp_path.iterdir())
     async with running_firefox(tmp_path_factory.mktemp("firefox")) as tab:
         tab.go(f"{cluster.balancer.url}/")
-        for name, text in (("username", KEY_ID), ("password", KEY_SECRET)):
-            tab.click(f"[name={name}]")
-            tab.write(text)
+        fill(tab, ".login", username=KEY_ID, password=KEY_SECRET)
         tab.click_button("Log in")
         tab.wait("document.querySelector('.bucket-table')")
 
@@ -256,8 +274,24 @@ async def test_firefox_uploads_previews_and_changes_a_setting(cluster, tmp_path_
         submit(tab, most="20 MB")
         tab.wait_for_text("At most 20 MB")
         assert tab.errors == []
+        tab.reload()
+        tab.wait_for_text("At most 20 MB")
 
     assert (await cluster.ask("n1", "GET", "/v1/buckets/photos")).json()["max_bytes"] == 20_000_000
     for path in files:
         stored = await cluster.ask("n1", "GET", f"/v1/buckets/photos/objects/{path.name}")
         assert stored.body == path.read_bytes()
+
+
+@NEEDS_PROVIDER
+@pytest_twisted.ensureDeferred
+async def test_the_console_outlives_the_decommission_of_its_node(cluster, page):
+    """This test comes last, because the node does not return."""
+    node = page.wait("document.querySelector('.seen-by b').innerText")
+    page.js(f"location.hash = '#/node/{node}'")
+    page.click_button("Decommission")
+    page.click_button(f"Decommission {node}", "dialog")
+    assert await cluster[node].ended() == 0
+    page.wait(f"document.querySelector('.seen-by b').innerText !== '{node}'")
+    page.wait_for_text(f"{node} has left the cluster")
+    assert "not responding" not in page.text()
