@@ -28,7 +28,7 @@ DIALOG_FITS = "(d => !d || d.scrollWidth <= d.clientWidth)(document.querySelecto
 WARNINGS = {
     "Expiry": "Deletes sooner",
     "Old versions": "Deletes sooner",
-    "Web site": "Has no effect",
+    "Web site": "Check this",
     "Replicas": "Lowers redundancy",
     "Public access": "Opens access",
 }
