@@ -9,7 +9,7 @@ import {readState} from "./file_state.js";
 import {deleteAll, deletes, deleteRows} from "./file_tasks.js";
 import {count, day, files, size} from "./format.js";
 
-/** @import {FileState} from "./file_state.js" */
+/** @import {FileState} from './file_state.js' */
 /**
  * @typedef {object} Row
  * @property {string} name

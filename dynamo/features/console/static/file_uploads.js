@@ -6,7 +6,7 @@ import {uploads} from "./file_tasks.js";
 import {ignoreReplaced, newIdempotencyKey, put, within} from "./long_requests.js";
 import {choosePartBytes, MultipartUpload} from "./multipart_upload.js";
 
-/** @import {FileState} from "./file_state.js" */
+/** @import {FileState} from './file_state.js' */
 /** @typedef {(bytes: number) => void} Progress */
 
 const LOOK_MS = 1000;
