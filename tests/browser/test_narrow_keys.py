@@ -33,7 +33,7 @@ async def test_the_page_shows_and_changes_what_the_key_may(node, browser):
     press(page, "[aria-label^='Old versions: ']")
     expect(page, "Each file becomes its own first version.")
     assert "this many days" not in page.text("dialog")
-    answer(page, "Save")
+    answer(page, "Switch on")
     expect(page, "What is replaced or deleted can be restored.")
 
     press(page, "[aria-label^='Other web sites: ']")

@@ -32,6 +32,7 @@ export const once = action => async event => {
  *
  * The state is read when the dialog opens, and again before its `act` runs. If it differs, the dialog
  * shows the new state and asks again. So `read` must return only what the change depends on, as JSON values.
+ * `act` gets that check as its second argument, to repeat it after a further question.
  * @template State
  * @param {() => Promise<State>} read
  * @param {(state: State) => Record<string, any>} describe Returns the options of `openDialog`.
@@ -40,15 +41,17 @@ export async function openChange(read, describe) {
   /** @param {State} seen */
   const optionsFor = seen => {
     const options = describe(seen);
+    const requireUnchanged = async () => {
+      const present = await read();
+      if (JSON.stringify(present) === JSON.stringify(seen)) return;
+      dialog.update(optionsFor(present));
+      throw new Error(CHANGED);
+    };
     /** @param {Record<string, string>} fields */
     const act = async fields => {
-      const present = await read();
+      await requireUnchanged();
       if (!dialog.isOpen()) return; // The user has canceled meanwhile.
-      if (JSON.stringify(present) !== JSON.stringify(seen)) {
-        dialog.update(optionsFor(present));
-        throw new Error(CHANGED);
-      }
-      await options.act(fields);
+      await options.act(fields, requireUnchanged);
       // The user's own change must not count as somebody else's. If this read fails, the next `act` notices.
       if (options.staysOpen) dialog.update(optionsFor(await read().catch(() => seen)));
     };

@@ -2,7 +2,6 @@
 import {html, nothing, render} from "./vendor/lit-html.js";
 import {keepFocus} from "./focus.js";
 
-export {keepFocus};
 
 let dialogs = 0;
 /** What each dialog showed when it opened. */
@@ -36,8 +35,11 @@ export function openDialog({closed, staysOpen = false, isWide = false, ...option
   const draw = () => render(template(), dialog);
   const readFields = () => (state.fields = Object.fromEntries(new FormData(dialog.firstElementChild)));
   const input = () => {
-    readFields();
-    draw();
+    // A field's starting value may follow another field, and a third may follow that.
+    for (let passes = 0, drawn; passes < 4 && drawn !== JSON.stringify(readFields()); passes += 1) {
+      drawn = JSON.stringify(state.fields);
+      draw();
+    }
   };
   const submit = async event => {
     event.preventDefault();

@@ -6,7 +6,7 @@ import {accessReport, migrationNotice, readAccess} from "./bucket_access.js";
 import {showPermissions} from "./bucket_permissions.js";
 import {s3Address} from "./client_examples.js";
 import {askAgain, deliveriesOf} from "./deliveries.js";
-import {keepFocus} from "./dialog.js";
+import {keepFocus} from "./focus.js";
 import {redraw} from "./drawing.js";
 import {linkTo, readable} from "./file_names.js";
 import {count, days, names, size} from "./format.js";
