@@ -2,7 +2,6 @@
 import {html, nothing, render} from "./vendor/lit-html.js";
 import {keepFocus} from "./focus.js";
 
-
 let dialogs = 0;
 /** What each dialog showed when it opened. */
 const firstViews = new WeakMap();
