@@ -275,6 +275,48 @@ def test_a_new_key_or_token_keeps_what_a_target_gets(scene: Scene) -> None:
     assert "new" in [remote["key_id"] for remote in after["remotes"]["remotes"]]
 
 
+def test_an_address_never_gets_the_rule_of_another_on_its_host(scene: Scene) -> None:
+    scene.make_bucket("hosted")
+    for path, rule in (("audit", {}), ("partner", {"prefix": "public/", "events": ["created"]})):
+        name = scene.call("POST", "webhooks", {"url": URL + path, "only_for": "hosted"})["name"]
+        scene.call("POST", "buckets/hosted/webhooks", {"webhook": name, **rule})
+    before = scene.call("GET", "buckets/hosted/webhooks")
+    scene.visit("settings/hosted")
+    for fields, is_refused in (({"token": "new"}, False), ({"only": "deleted"}, True)):
+        scene.press("Webhooks: ")
+        scene.fill(url=f"{URL}partner", **fields)
+        assert ("No rule was added" in scene.save().text) == is_refused
+        assert scene.call("GET", "buckets/hosted/webhooks") == before
+
+
+def test_a_mirror_takes_a_new_secret_alone_and_refuses_a_path(scene: Scene) -> None:
+    scene.make_bucket("addressed", STATES["usual"])
+    scene.visit("settings/addressed")
+    scene.press("Edit the mirror ")
+    scene.fill(secret="new")
+    outcome = scene.save()
+    assert (outcome.titles, len(outcome.writes)) == ([], 1)
+    before = scene.read_state("addressed")
+    scene.press("Mirrors: ")
+    scene.fill(url=f"{STORE}/other", key_id="new", secret="new")
+    assert scene.save().titles == ["Add a mirror"]
+    assert scene.read_state("addressed") == before
+
+
+@pytest.mark.parametrize("has_upload_rule", [False, True])
+def test_a_site_that_may_upload_may_send_its_headers(scene: Scene, has_upload_rule: bool) -> None:
+    name, site = f"uploads-{has_upload_rule:d}", {"origins": ["https://a.example"]}
+    headers = {"headers": ["*"], "exposed": ["ETag"]}
+    upload_rules = [site | headers | {"methods": ["PUT"]}] * has_upload_rule
+    scene.make_bucket(name, [settings(cors=[site | {"methods": ["GET"]}, *upload_rules])])
+    scene.visit(f"settings/{name}")
+    scene.press("Other web sites: ")
+    scene.fill(site="https://a.example", may="write")
+    scene.save()
+    methods = {"methods": ["GET", "HEAD", "PUT", "POST"]}
+    assert scene.call("GET", f"buckets/{name}/settings")["cors"] == [site | headers | methods]
+
+
 def test_a_site_is_edited_alone_and_spelled_as_browsers_do(scene: Scene) -> None:
     scene.make_bucket("origins", [settings(cors=[SHARED_CORS])])
     scene.visit("settings/origins")

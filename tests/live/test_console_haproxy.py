@@ -283,6 +283,34 @@ async def test_firefox_uploads_previews_and_changes_a_setting(cluster, tmp_path_
         assert stored.body == path.read_bytes()
 
 
+@pytest_twisted.ensureDeferred
+async def test_a_decommission_is_cancelled_although_the_balancer_avoids_its_node(cluster):
+    async def post(node, path, body=b"{}"):
+        headers = {"Authorization": f"Bearer {TOKEN}", "Dynamo-Node": node}
+        headers["Content-Type"] = "application/json"
+        answer = await cluster.client.ask(
+            "POST", f"{cluster.balancer.url}/v1/{path}", body, headers
+        )
+        assert answer.status < 300, answer
+
+    async def is_avoided():
+        states = re.findall(rf"Server nodes/{leaver} is (UP|DOWN)", cluster.balancer.log.read_text())
+        return states[-1:] == ["DOWN"]
+
+    async def has_settled():
+        return (await cluster.ask(leaver, "GET", "/v1/cluster")).json()["change"] is None
+
+    leaver, *others = cluster.nodes
+    for name in others:
+        await post(name, "background/transfer/pause")
+    await post(leaver, "cluster/leave")
+    await until(is_avoided, "the balancer avoids the leaving node")
+    await post(leaver, "cluster/leave", b'{"cancel": true}')
+    for name in others:
+        await post(name, "background/transfer/resume")
+    await until(has_settled, "the decommission is undone")
+
+
 @NEEDS_PROVIDER
 @pytest_twisted.ensureDeferred
 async def test_the_console_outlives_the_decommission_of_its_node(cluster, page):

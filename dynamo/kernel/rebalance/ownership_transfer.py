@@ -240,16 +240,12 @@ class OwnershipTransfer(Task):
     def count_partitions_left(self, name: str, progress: Progress | None) -> int:
         """Return how many partitions a member has yet to pull, given its `copy_progress`.
 
-        A member that is paused, down or still planning reports none. It has all ahead of it, unless
-        the change goes on without it.
+        A member that is paused, down or still planning reports none, and has all ahead of it.
         """
         if progress is not None:
             return progress.partitions_left
         gain = self.count_gains().get(name, 0)
-        if not gain or self.is_member_ready(name):
-            return 0
-        is_needed = self.layouts.is_awaited(name) or name in self.layouts.missing_members()
-        return gain if is_needed else 0
+        return gain if gain and not self.is_member_ready(name) else 0
 
     def drain_progress(self) -> DrainProgress | None:
         """Return the progress of the drain, or None if it has not begun."""

@@ -65,11 +65,11 @@ export function deleteBucket(name, changed) {
   let counts;
   const read = async () => {
     // The admin token may not list files.
-    const listed = get(`${pathOf(name)}/objects?limit=1`).catch(error => (error.status === 403 ? null : Promise.reject(error)));
-    const [bucket, page] = await Promise.all([get(pathOf(name)), listed, loadDeletedBuckets()]);
+    const list = query => get(`${pathOf(name)}/${query}`).catch(error => (error.status === 403 ? null : Promise.reject(error)));
+    const [bucket, page, deleted] = await Promise.all([get(pathOf(name)), list("objects?limit=1"), list("deleted?scan_limit=1"), loadDeletedBuckets()]);
     counts = bucket; // They are not compared, or a bucket that is in use could never be deleted.
-    // Unless the bucket is known to be empty, the user must type its name.
-    return {created: bucket.created, isEmpty: !bucket.versions && page?.objects.length === 0, hint: undoHint()};
+    // Unless the bucket is known to be empty, the user must type its name. The count of old versions lags.
+    return {created: bucket.created, isEmpty: !bucket.versions && deleted?.versioning === "off" && page?.objects.length === 0, hint: undoHint()};
   };
   const shown = readable(name);
   return openChange(read, ({isEmpty, hint}) => {

@@ -61,7 +61,7 @@ export function watchLogin(loggedOut) {
   let isSwitching = false;
   addEventListener("click", ({target, ctrlKey, metaKey, shiftKey}) => {
     const link = /** @type {Element} */ (target).closest("a");
-    isSwitching = Boolean(link?.origin) && link?.origin !== location.origin && !(ctrlKey || metaKey || shiftKey);
+    isSwitching = Boolean(link?.origin) && link?.origin !== location.origin && !(link?.target || ctrlKey || metaKey || shiftKey);
   });
   addEventListener("pagehide", () => {
     document.body.hidden = true;

@@ -31,8 +31,12 @@ const DELETES_MORE = {kind: "deletes_sooner", message: "From now on, a file that
 const deletesOf = ({deletes, markers}) => (deletes ? "all" : markers ? "markers" : "none");
 /** @param {Mirror} mirror */
 const targetOf = ({url}) => url?.split("/").at(-1) ?? "";
-/** @param {string | null | undefined} url */
-const originOf = url => URL.parse(url?.trim() ?? "")?.origin;
+/**
+ * Return true if an address is the store of a mirror. One with a path is not, and the node refuses it.
+ * @param {string | undefined} address
+ * @param {Mirror} mirror
+ */
+const isStoreOf = (address, {url}) => url !== null && URL.parse(address?.trim() ?? "")?.href === URL.parse("/", url)?.href;
 
 /**
  * @param {string} name
@@ -52,7 +56,7 @@ async function readWithRemotes(name) {
  * @param {Fields} fields
  */
 function findMirror(mirrors, {url, remote, there = "", prefix = ""}) {
-  const inStore = mirrors.filter(each => (remote === undefined ? each.url && originOf(each.url) === originOf(url) : each.remote === remote.trim()));
+  const inStore = mirrors.filter(each => (remote === undefined ? isStoreOf(url, each) : each.remote === remote.trim()));
   const inBucket = inStore.filter(each => targetOf(each) === (there.trim() || each.bucket));
   const existing = inBucket.find(each => each.prefix === prefix);
   return {existing, first: inStore[0], similar: inBucket[0]};
@@ -103,14 +107,15 @@ export function editMirror(name, changed, id) {
           ${field("Region, if the store does not report it", "region")}${authority()}</details>` : nothing}
         <p class=${existing && !chosen ? "notice" : "dim"} role="status">${isBusy ? "Trying the other store…"
           : existing ? `${chosen ? "" : "This mirror exists, so you are editing it. "}Empty fields keep their values.`
-            : "All files are copied, and from now on each change."}</p>`;
+            : html`${filesOf(fields.prefix ?? "")} are copied, and from now on each change.`}</p>
+        ${similar && !existing ? html`<p class="notice">This adds a second mirror to that bucket. The first stays until you remove it:</p>${describeMirror(similar)}` : nothing}`;
     };
     /** @type {(fields: Fields, editor: import("./setting_dialog.js").Editor) => Promise<void>} */
     const save = async (fields, editor) => {
       const {existing, remote} = match(fields);
       const {url = "", there = "", deletes, resumes, key_id, secret, region, ca} = fields;
       const [target, prefix] = existing ? [targetOf(existing), existing.prefix] : [there.trim() || name, fields.prefix];
-      const access = {...filled({key_id, secret, region, ca}), only_for: `${name}/${target}`, prefix};
+      const access = {...filled({key_id: key_id || (secret && remote?.key_id), secret, region, ca}), only_for: `${name}/${target}`, prefix};
       /** @param {string} remoteName */
       const store = remoteName => post(`${pathOf(name)}/mirrors`, {remote: remoteName, bucket: target, prefix, deletes: API_DELETES[deletes ?? ""]});
       if (existing) {

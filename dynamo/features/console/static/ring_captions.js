@@ -60,5 +60,5 @@ function moving({joining, leaving, regrouping = []}) {
       <b class="accent">Outlined</b>: still to copy, and reads still go to the old owner. They switch when the transfer is complete.`;
   }
   return html`<b class="accent">Filled</b>: copied ${leaving.length ? `from ${names(leaving, 3)} ` : ""}to its new owner.
-    <b class="accent">Outlined</b>: still to copy. No file has fewer replicas meanwhile.`;
+    <b class="accent">Outlined</b>: still to copy. The old owners keep their replicas meanwhile.`;
 }

@@ -8,7 +8,7 @@ import {wholeField, wholeOf} from "./number_fields.js";
 import {nothingToDo, openSetting} from "./setting_dialog.js";
 
 /** @typedef {{prefix: string, days: number}} ExpiryRule */
-/** @typedef {{origins: string[], methods: string[], id?: string}} CorsRule */
+/** @typedef {{origins: string[], methods: string[], headers?: string[], exposed?: string[], id?: string}} CorsRule */
 /** @typedef {import("./setting_dialog.js").Fields} Fields */
 
 const DAY_MS = 86400000;
@@ -88,11 +88,17 @@ function originOf(text) {
  * @param {string[]} methods
  */
 function withMethods(rules, origin, methods) {
-  const first = rules.find(rule => rule.origins.includes(origin));
-  if (!first) return [...rules, {origins: [origin], methods, headers: ["*"], exposed: ["ETag"]}];
+  const own = rules.filter(rule => rule.origins.includes(origin));
+  const [first] = own;
+  const fresh = {origins: [origin], methods, headers: ["*"], exposed: ["ETag"]};
+  if (!first) return [...rules, fresh];
+  // One rule replaces all of this origin, so it needs their headers. A site that begins to upload needs more.
+  const isUploadNew = methods.includes("PUT") && !own.some(rule => rule.methods.includes("PUT"));
+  /** @param {"headers" | "exposed"} field */
+  const allOf = field => [...new Set([...own, ...(isUploadNew ? [fresh] : [])].flatMap(rule => rule[field] ?? []))];
   return rules.flatMap(rule => {
     const others = rule.origins.filter(each => each !== origin);
-    const edited = {...rule, origins: [origin], methods, ...(others.length > 0 && {id: undefined})};
+    const edited = {...rule, origins: [origin], methods, headers: allOf("headers"), exposed: allOf("exposed"), ...(others.length > 0 && {id: undefined})};
     return [...(rule === first ? [edited] : []), ...(others.length ? [{...rule, origins: others}] : [])];
   });
 }

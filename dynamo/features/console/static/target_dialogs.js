@@ -38,7 +38,7 @@ export const readWebhooks = name => get(`${pathOf(name)}/webhooks`);
 function eventsFor(only, similar) {
   if (only !== "same") return only ? [only] : null;
   const kinds = Object.entries({created: "s3:ObjectCreated:", deleted: "s3:ObjectRemoved:"})
-    .filter(([, start]) => similar.events.some(event => event.startsWith(start))).map(([kind]) => kind);
+    .filter(([, start]) => similar?.events.some(event => event.startsWith(start))).map(([kind]) => kind);
   return kinds.length ? kinds : null;
 }
 
@@ -49,35 +49,43 @@ export const addWebhook = (name, changed) => openSetting(name, changed, {fields:
   if (!choices.length) {
     return {title, form: () => html`<p>Only an administrator can set the URL of a webhook. Add the admin token to your log-in, or ask for <code>dynamo webhook allow</code>.</p>`};
   }
-  // The node does not reveal the path of a URL, so any rule for the same host may be the one that the user means.
-  const match = ({webhook = choices[0][0], url = "", prefix = "", suffix = ""}) => {
-    const related = rules.filter(rule => (webhook ? rule.webhook === webhook : rule.address === URL.parse(url.trim())?.origin));
-    const alike = related.filter(rule => rule.prefix === prefix && rule.suffix === suffix);
-    return {isNew: !webhook, first: related[0], similar: alike[0] ?? related[0], alike};
-  };
+  const rulesOf = webhook => rules.filter(rule => rule.webhook === webhook);
+  const withNames = (some, {prefix = "", suffix = ""}) => some.filter(rule => rule.prefix === prefix && rule.suffix === suffix);
   return {
     title,
     button: "Save the webhook",
     form: fields => {
-      const {isNew, first, similar, alike} = match(fields);
-      const secret = (label, key) => field(label, key, {type: "password", hint: first ? "unchanged" : ""});
+      const {webhook = choices[0][0], url = ""} = fields;
+      const [first] = rulesOf(webhook);
+      const alike = withNames(rulesOf(webhook), fields);
+      // The node does not reveal the path of a URL, so only saving shows which webhook an address is.
+      const mayExist = !webhook && rules.some(rule => rule.address === URL.parse(url.trim())?.origin);
+      const same = mayExist ? "as now; both, if the address is new" : alike.length > 1 ? "as now" : first && `${eventWords((alike[0] ?? first).events)}, as now`;
+      const secret = (label, key) => field(label, key, {type: "password"});
       return html`${allowed.length ? html`<label>Send to <select name="webhook" autofocus>${options(choices)}</select></label>` : nothing}
-        ${isNew ? field("Address of the receiver", "url", {hint: "https://app.example.com/hook", type: "url", isFirst: true}) : nothing}
+        ${webhook ? nothing : field("Address of the receiver", "url", {hint: "https://app.example.com/hook", type: "url", isFirst: true})}
         <label>For files that are <select name="only">${options(EVENTS)}
-          ${similar ? html`<option value="same" selected>${alike.length > 1 ? "as now" : `${eventWords(similar.events)}, as now`}</option>` : nothing}</select></label>
+          ${same ? html`<option value="same" selected>${same}</option>` : nothing}</select></label>
         ${field("Only names that begin with", "prefix", {hint: "any", value: first?.prefix})}
         ${field("Only names that end with", "suffix", {hint: "any", value: first?.suffix})}
-        ${isNew ? html`<details><summary>Token, signature and certificate</summary>
-          ${secret("Token, which is sent with each request", "token")}${secret("Secret, which signs each request", "secret")}${authority()}</details>` : nothing}
-        ${first ? html`<p class="notice">The form starts from the rule that this receiver has. The same address and names edit that rule, and others add one.</p>`
-          : html`<p class="dim">The webhook receives future changes only, not existing files.</p>`}`;
+        ${webhook ? nothing : html`<details><summary>Token, signature and certificate</summary>
+          ${secret("Token, which is sent with each request", "token")}${secret("Secret, which signs each request", "secret")}${authority()}</details>`}
+        ${first ? html`<p class="notice">The form starts from the rule that this webhook has. The same names edit that rule, and others add one.</p>`
+          : mayExist ? html`<p class="notice">If this address is a webhook already, empty fields keep their values. To edit its rule, choose it under “Send to”.</p>`
+            : html`<p class="dim">The webhook receives future changes only, not existing files.</p>`}`;
     },
     save: async fields => {
       const {url, only, prefix, suffix, token, secret, ca} = fields;
-      const {similar, alike} = match(fields);
       const webhook = fields.webhook || (await post("v1/webhooks", {url: url.trim(), only_for: name, ...filled({token, secret, ca})})).name;
-      if (only === "same" && alike.some(rule => rule.webhook === webhook)) return;
-      await orUnregister(post(`${pathOf(name)}/webhooks`, {webhook, prefix, suffix, events: eventsFor(only, similar)}), "webhooks", webhook, allowed);
+      const own = rulesOf(webhook);
+      const alike = withNames(own, fields);
+      const isUnseen = !fields.webhook && own.length > 0;
+      if (only === "same" && (alike.length || (isUnseen && !prefix && !suffix))) return;
+      if (isUnseen && !alike.length) {
+        throw new Error(`This address is the webhook ${webhook}, which has a rule for other names. No rule was added${
+          token || secret || ca ? ", but the token, secret and certificate are saved" : ""}. Choose it under “Send to” to see or change its rules.`);
+      }
+      await orUnregister(post(`${pathOf(name)}/webhooks`, {webhook, prefix, suffix, events: eventsFor(only, own[0])}), "webhooks", webhook, allowed);
     },
   };
 });

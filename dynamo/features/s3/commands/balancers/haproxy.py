@@ -91,7 +91,8 @@ def _render_servers(addresses: dict[str, str], check_options: str, upstreams: Up
     return "\n".join(lines)
 
 
-_ADDRESSEE = "    use-server %%[var(txn.node)]%s if { var(txn.node) -m found }"
+_ADDRESSEE = "    use-server %%[var(txn.node)]%s:unchecked if { var(txn.node) -m found }"
+"""A leaving node fails its health check, but must still get the request that keeps it."""
 
 _REST_ERROR = 'hdr Retry-After 1 content-type text/plain string "%s"'
 
