@@ -28,15 +28,18 @@ PREPARE_WITHOUT_USER, _ = PREPARE.split("useradd")
 LOG_IN = f"{read_blocks(PAGE, 'Logging in')[0].rstrip()} {OR_WARNING}"
 (REPLACE_UNIT,) = read_blocks("docs/guides/upgrading.md", "Replacing a unit")
 
+
 def start_with_old_unit(server: Server) -> None:
     next(release for release in RELEASES if release.name == "0.7.0").unpack(server.root)
     server.run(START.replace("dynamo unit", "PYTHONPATH=/0.7.0 dynamo unit") + LOG_IN)
     server.run("grep -x ProtectSystem=strict /etc/systemd/system/dynamo.service")
 
+
 def edit_unit(server: Server, line: str) -> None:
     """Replace the drop-in through `systemctl edit`."""
     (server.root / "lines").write_text(f"[Service]\n{line}\n")
     server.run("SYSTEMD_EDITOR='cp /lines' systemctl edit dynamo", has_terminal=True)
+
 
 def mount_disk(server: Server, folder: str) -> None:
     """Mount an empty disk, and give it to the user who owns the data."""
@@ -44,6 +47,7 @@ def mount_disk(server: Server, folder: str) -> None:
         f"mkdir -p {folder}; mount -t tmpfs -o size=3g,mode=755 disk {folder}\n"
         f"chown --reference /var/lib/dynamo/ {folder}"
     )
+
 
 def store_files(server: Server, data_dir: str = "/var/lib/dynamo") -> None:
     server.until(f"test -s {data_dir}/secrets/first_key")
@@ -53,6 +57,7 @@ def store_files(server: Server, data_dir: str = "/var/lib/dynamo") -> None:
         "dynamo bucket make photos; dynamo cp -r ./files photos/files"
     )
 
+
 def check_files(server: Server) -> None:
     """Check that all disks are up, and that all files can be read and written."""
     server.run(
@@ -61,9 +66,11 @@ def check_files(server: Server) -> None:
         "dynamo cp -r ./files photos/files"
     )
 
+
 def wait_for_doctor(server: Server, words: str) -> str:
     report = server.until(f"(dynamo doctor || true) > report; grep -q '{words}' report; cat report")
     return " ".join(report.split())
+
 
 def test_the_guide_yields_a_hardened_service_whose_journal_has_working_commands(server) -> None:
     server.run(PREPARE + CONFIGURE + START + LOG_IN)
@@ -88,6 +95,7 @@ def test_the_guide_yields_a_hardened_service_whose_journal_has_working_commands(
     server.until("curl -sf 127.0.0.1:443/minio/health/live")
     server.run('systemctl stop dynamo; [ "$(systemctl show -P Result dynamo)" = success ]')
 
+
 def test_a_node_starts_by_itself_once_its_address_exists(server: Server) -> None:
     address = "192.0.2.7"
     server.run(f"{PREPARE}{CONFIGURE.rstrip()} --set listen.api={address}:8001")
@@ -97,6 +105,7 @@ def test_a_node_starts_by_itself_once_its_address_exists(server: Server) -> None
     assert address in server.run("journalctl -u dynamo")
     server.add_address(address)
     server.until(f"curl -skf https://{address}:8001/readyz")
+
 
 def test_an_added_disk_works_after_restarts_and_its_faults_are_seen(server: Server) -> None:
     server.run(PREPARE + CONFIGURE.rstrip() + " --processes 2")
@@ -119,6 +128,7 @@ def test_an_added_disk_works_after_restarts_and_its_faults_are_seen(server: Serv
     assert "dynamo disk replace m1 /disks/a" in report
     assert "ReadWritePaths" not in report
     assert not re.search(r"SIGSYS|/SYS|signal 31", server.run("journalctl -u dynamo"))
+
 
 def test_under_the_unit_of_an_older_release_the_messages_name_the_remedy(server: Server) -> None:
     server.run(PREPARE + CONFIGURE)
@@ -144,6 +154,7 @@ def test_under_the_unit_of_an_older_release_the_messages_name_the_remedy(server:
     server.run("systemctl stop dynamo; systemctl reset-failed\n" + REPLACE_UNIT)
     check_files(server)
 
+
 def test_a_dynamic_user_keeps_a_disk_and_can_become_permanent(server: Server) -> None:
     server.run(PREPARE_WITHOUT_USER + CONFIGURE + START + LOG_IN)
     assert server.run("systemctl show -P DynamicUser dynamo") == "yes\n"
@@ -159,6 +170,7 @@ def test_a_dynamic_user_keeps_a_disk_and_can_become_permanent(server: Server) ->
     server.run(f"{chown}\n{start}")
     assert server.run("stat -c '%F %U' /var/lib/dynamo") == "directory dynamo\n"
     check_files(server)
+
 
 def test_a_node_that_was_started_by_hand_keeps_its_files(server: Server) -> None:
     server.run(f"{PREPARE}dynamo init --no-start")

@@ -139,6 +139,15 @@ def test_the_clients_of_an_untrusted_balancer_are_in_no_network() -> None:
     assert store.request_statuses("GET photos/cat.jpg", store.app, OUTSIDE) == DENIED
 
 
+def test_a_read_only_bucket_refuses_the_writes_of_every_key(store: Store) -> None:
+    store.follow("A read-only bucket")
+    for key in store.app, store.owner:
+        for request in "GET photos/cat.jpg", "GET photos":
+            assert store.request_statuses(request, key) == ALLOWED
+        for request in "PUT photos/cat.jpg", "DELETE photos/cat.jpg":
+            assert store.request_statuses(request, key) == DENIED
+
+
 def test_a_public_folder_opens_nothing_else(store: Store) -> None:
     store.follow("A public folder")
     assert store.request_statuses("GET photos/public/cat.jpg") == ALLOWED
