@@ -69,10 +69,10 @@ def test_the_wildcards_of_a_name_match_nothing_above_folders(source, pattern):
 
 
 def read_examples():
-    """Return the rows of the manual's table: pattern, sources, excluded files and included ones."""
+    """Return the rows of the manual's tables: pattern, sources, excluded and included files."""
     page = (ROOT / "docs/reference/cli.md").read_text()
-    table = page[page.index("| Rule | `--exclude` |") :].partition("\n\n")[0]
-    rows = [line.split(" | ")[1:] for line in table.splitlines()[2:]]
+    tables = re.findall(r"(?s)\| Rule \| `--exclude` \|.*?(?=\n\n)", page)
+    rows = [line.split(" | ")[1:] for table in tables for line in table.splitlines()[2:]]
     return [[re.findall("`(.+?)`", cell) for cell in row] for row in rows]
 
 
