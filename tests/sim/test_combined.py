@@ -134,13 +134,13 @@ def test_the_plans_have_every_step_feature_and_size_of_cluster() -> None:
 @pytest.mark.parametrize("excuse", Excuse)
 def test_an_excuse_quotes_the_manual(excuse: Excuse) -> None:
     name = {
-        Excuse.RESTORED_PARTS: "recovery",
-        Excuse.TAKEN_FOR_REPLACEMENT: "nodes",
-        Excuse.EXPIRED_ON_TRIAL: "recovery",
-        Excuse.ORPHAN_AFTER_LOSS: "erasure-coding",
-        Excuse.LOCKED_RECORD_LOST: "disks",
-    }.get(excuse, "consistency")
-    page = Path(__file__).parents[2] / f"docs/reference/{name}.md"
+        Excuse.RESTORED_PARTS: "reference/recovery",
+        Excuse.TAKEN_FOR_REPLACEMENT: "reference/nodes",
+        Excuse.EXPIRED_ON_TRIAL: "reference/recovery",
+        Excuse.ORPHAN_AFTER_LOSS: "guides/erasure-coding",
+        Excuse.LOCKED_RECORD_LOST: "reference/disks",
+    }.get(excuse, "reference/consistency")
+    page = Path(__file__).parents[2] / f"docs/{name}.md"
     assert excuse.value in " ".join(page.read_text().split())
 
 
