@@ -26,7 +26,7 @@ PREPARE_WITHOUT_USER, _ = PREPARE.split("useradd")
 (CONFIGURE,) = read_blocks(PAGE, "Configuring the first node")
 (START,) = read_blocks(PAGE, "Starting the service")
 LOG_IN = f"{read_blocks(PAGE, 'Logging in')[0].rstrip()} {OR_WARNING}"
-(REPLACE_UNIT,) = read_blocks(PAGE, "Replacing a unit")
+(REPLACE_UNIT,) = read_blocks("docs/guides/upgrading.md", "Replacing a unit")
 
 
 def start_with_old_unit(server: Server) -> None:
