@@ -294,7 +294,9 @@ async def test_a_decommission_is_cancelled_although_the_balancer_avoids_its_node
         assert answer.status < 300, answer
 
     async def is_avoided():
-        states = re.findall(rf"Server nodes/{leaver} is (UP|DOWN)", cluster.balancer.log.read_text())
+        states = re.findall(
+            rf"Server nodes/{leaver} is (UP|DOWN)", cluster.balancer.log.read_text()
+        )
         return states[-1:] == ["DOWN"]
 
     async def has_settled():
@@ -303,7 +305,7 @@ async def test_a_decommission_is_cancelled_although_the_balancer_avoids_its_node
     leaver, *others = cluster.nodes
     for name in others:
         await post(name, "background/transfer/pause")
-    await post(leaver, "cluster/leave")
+    await post(leaver, "cluster/leave", b'{"force": true}')
     await until(is_avoided, "the balancer avoids the leaving node")
     await post(leaver, "cluster/leave", b'{"cancel": true}')
     for name in others:
