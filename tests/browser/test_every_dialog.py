@@ -282,10 +282,15 @@ def test_an_address_never_gets_the_rule_of_another_on_its_host(scene: Scene) -> 
         scene.call("POST", "buckets/hosted/webhooks", {"webhook": name, **rule})
     before = scene.call("GET", "buckets/hosted/webhooks")
     scene.visit("settings/hosted")
-    for fields, is_refused in (({"token": "new"}, False), ({"only": "deleted"}, True)):
+    for path, fields, is_refused in (
+        ("partner", {"token": "new"}, False),
+        ("partner", {"only": "deleted"}, True),
+        ("partner/", {"token": "new"}, True),
+    ):
         scene.press("Webhooks: ")
-        scene.fill(url=f"{URL}partner", **fields)
-        assert ("No rule was added" in scene.save().text) == is_refused
+        scene.fill(url=URL + path, **fields)
+        assert bool(scene.save().titles) == is_refused
+        scene.cancel()
         assert scene.call("GET", "buckets/hosted/webhooks") == before
 
 

@@ -1,7 +1,7 @@
 // The dialogs that add and remove a bucket's webhooks, and the fields that those of mirrors share. Each
 // takes the bucket's name and a function that reloads the page.
 import {html, nothing} from "./vendor/lit-html.js";
-import {get, pathOf, post, send} from "./api.js";
+import {ApiError, get, pathOf, post, send} from "./api.js";
 import {readable} from "./file_names.js";
 import {filesOf} from "./rule_dialogs.js";
 import {managesCluster} from "./session.js";
@@ -9,6 +9,8 @@ import {nothingToDo, openSetting} from "./setting_dialog.js";
 
 const EVENTS = [["", "stored or deleted"], ["created", "stored"], ["deleted", "deleted"]];
 const EVENT_WORDS = {"s3:ObjectCreated:*": "stored", "s3:ObjectRemoved:*": "deleted"};
+const NO_RULE = "No webhook of this bucket alone has exactly this address. To add it, choose the files to report. "
+  + "To change the token of a shared webhook, use “dynamo webhook allow”.";
 
 export const options = (list, first) => list.map(([value, text]) => html`<option value=${value} ?selected=${value === first}>${text}</option>`);
 export const field = (label, name, {hint = "", type = "text", isFirst = false, value = ""} = {}) => html`<label>${label}
@@ -38,7 +40,7 @@ export const readWebhooks = name => get(`${pathOf(name)}/webhooks`);
 function eventsFor(only, similar) {
   if (only !== "same") return only ? [only] : null;
   const kinds = Object.entries({created: "s3:ObjectCreated:", deleted: "s3:ObjectRemoved:"})
-    .filter(([, start]) => similar?.events.some(event => event.startsWith(start))).map(([kind]) => kind);
+    .filter(([, start]) => similar.events.some(event => event.startsWith(start))).map(([kind]) => kind);
   return kinds.length ? kinds : null;
 }
 
@@ -60,7 +62,7 @@ export const addWebhook = (name, changed) => openSetting(name, changed, {fields:
       const alike = withNames(rulesOf(webhook), fields);
       // The node does not reveal the path of a URL, so only saving shows which webhook an address is.
       const mayExist = !webhook && rules.some(rule => rule.address === URL.parse(url.trim())?.origin);
-      const same = mayExist ? "as now; both, if the address is new" : alike.length > 1 ? "as now" : first && `${eventWords((alike[0] ?? first).events)}, as now`;
+      const same = mayExist || alike.length > 1 ? "as now" : first && `${eventWords((alike[0] ?? first).events)}, as now`;
       const secret = (label, key) => field(label, key, {type: "password"});
       return html`${allowed.length ? html`<label>Send to <select name="webhook" autofocus>${options(choices)}</select></label>` : nothing}
         ${webhook ? nothing : field("Address of the receiver", "url", {hint: "https://app.example.com/hook", type: "url", isFirst: true})}
@@ -70,7 +72,8 @@ export const addWebhook = (name, changed) => openSetting(name, changed, {fields:
         ${field("Only names that end with", "suffix", {hint: "any", value: first?.suffix})}
         ${webhook ? nothing : html`<details><summary>Token, signature and certificate</summary>
           ${secret("Token, which is sent with each request", "token")}${secret("Secret, which signs each request", "secret")}${authority()}</details>`}
-        ${first ? html`<p class="notice">The form starts from the rule that this webhook has. The same names edit that rule, and others add one.</p>`
+        ${first ? html`<p class="notice">${alike.length ? "This edits the rule that this webhook has for these names."
+          : html`This adds a rule. The webhook also keeps this one: ${describeWebhookRule(first)}.`}</p>`
           : mayExist ? html`<p class="notice">If this address is a webhook already, empty fields keep their values. To edit its rule, choose it under “Send to”.</p>`
             : html`<p class="dim">The webhook receives future changes only, not existing files.</p>`}`;
     },
@@ -79,6 +82,9 @@ export const addWebhook = (name, changed) => openSetting(name, changed, {fields:
       const webhook = fields.webhook || (await post("v1/webhooks", {url: url.trim(), only_for: name, ...filled({token, secret, ca})})).name;
       const own = rulesOf(webhook);
       const alike = withNames(own, fields);
+      if (only === "same" && !own.length) {
+        await orUnregister(Promise.reject(new ApiError(400, "", NO_RULE)), "webhooks", webhook, allowed);
+      }
       const isUnseen = !fields.webhook && own.length > 0;
       if (only === "same" && (alike.length || (isUnseen && !prefix && !suffix))) return;
       if (isUnseen && !alike.length) {

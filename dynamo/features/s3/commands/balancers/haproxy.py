@@ -33,7 +33,7 @@ def render_config(upstreams: Upstreams) -> str:
         "keepalive": _render_acl("offers_keepalive", KEEPALIVE_ROUTES),
         "slow": _render_acl("is_slow", SLOW_ROUTES),
         "for_one_node": _render_acl("is_for_one_node", NODE_ROUTES),
-        "addressee": _ADDRESSEE % "" + ("\n" + _ADDRESSEE % ":dns" if upstreams.host_names else ""),
+        "addressee": _render_addressee(upstreams),
         "checked": _render_servers(api_addresses, "check", upstreams),
     }
     if s3_addresses := {node.name: node.s3 for node in upstreams.nodes if node.s3}:
@@ -91,8 +91,14 @@ def _render_servers(addresses: dict[str, str], check_options: str, upstreams: Up
     return "\n".join(lines)
 
 
-_ADDRESSEE = "    use-server %%[var(txn.node)]%s:unchecked if { var(txn.node) -m found }"
-"""A leaving node fails its health check, but must still get the request that keeps it."""
+def _render_addressee(upstreams: Upstreams) -> str:
+    """A leaving node fails its health check, but must still get the request that keeps it."""
+    dns_suffixes = (":dns", ":dns:unchecked") if upstreams.host_names else ()
+    return "\n".join(
+        f"    use-server %[var(txn.node)]{suffix} if {{ var(txn.node) -m found }}"
+        for suffix in ("", *dns_suffixes, ":unchecked")
+    )
+
 
 _REST_ERROR = 'hdr Retry-After 1 content-type text/plain string "%s"'
 
