@@ -79,9 +79,9 @@ def test_a_write_after_a_lost_response_is_not_deleted(show: Open) -> None:
         cluster.put("a", b"newer")
     page.js("release()")
     page.wait_for_text("Deleted 1 file")
-    assert "a newer write has replaced its result" in page.text(".tasks .bad")
-    page.errors[:] = [error for error in page.errors if "status of 409" not in error]
-    assert sorted(page.js("sent")) == ["", "/a", "/b"]
+    assert "Somebody has written this file meanwhile" in page.text(".tasks .bad")
+    page.errors[:] = [error for error in page.errors if "status of 404" not in error]
+    assert sorted(page.js("sent")) == ["", "/b"]
     assert list_keys(cluster) == ["a"]
 
 

@@ -335,9 +335,33 @@ def test_a_folder_is_restored_only_as_previewed(console: Console) -> None:
     click_twice(page, "Restore", "dialog")
     page.wait_for_text("2 files will be restored.")
     assert page.js("tap.writes") == 0
+    file.write("secret", "2")  # A folder in use asks only once.
+    console.store.call("DELETE", file.path("objects") + "2")
     click_twice(page, "Restore", "dialog")
     console.wait_for_one_write()
     assert file.describe()["target"] == ["secret"]
+
+
+@pytest.mark.parametrize("name", ["extend the retention", "remove the hold"])
+def test_a_lock_asks_again_if_its_version_is_replaced(console: Console, name: str) -> None:
+    action = ACTIONS[name]
+    file = console.open(action.state)
+    console.begin(action, file)
+    assert "no longer the current" not in console.page.text("dialog")
+    overwrite(file)
+    console.confirm(action)
+    console.page.wait_for_text("This version is no longer the current one.")
+    assert console.page.js("tap.writes") == 0
+    console.confirm(action)
+    console.wait_for_one_write()
+
+
+def test_a_version_of_a_file_in_use_is_restored_at_the_second_click(console: Console) -> None:
+    file = console.open("versions")
+    for content in ("theirs", "one"):
+        overwrite(file)
+        click_twice(console.page, "Restore the", ".history li:last-child")
+        assert file.describe()["content"] == [content]
 
 
 def test_the_panel_and_its_links_show_the_present_file(console: Console) -> None:

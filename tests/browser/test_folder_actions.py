@@ -21,6 +21,19 @@ SMALL_PARTS = """(real => window.fetch = async (path, options) => {
   if (path !== "v1/limits") return response;
   return Response.json({...await response.json(), max_request_bytes: 5 * 2 ** 20});
 })(fetch)"""
+FAULTS = """(real => window.fetch = async (path, options) => {
+  const isAffected = options.method === "DELETE" || path.includes("late%2F&start_after");
+  if (window.isDown && isAffected) return Response.json({}, {status: 503});
+  const isDenied = path.includes("/objects/unread/") && (
+    options.method !== "DELETE" || "If-Match" in options.headers);
+  return isDenied ? Response.json({code: "access_denied"}, {status: 403}) : real(path, options);
+})(fetch)"""
+"""While `isDown`, fails deletes and the listing of `late/`. Denies reads of `unread/`."""
+
+LOSE_RESPONSE = """(send => XMLHttpRequest.prototype.send = function (body) {
+  XMLHttpRequest.prototype.send = send;
+  send.call(Object.defineProperty(this, "status", {value: 0}), body);
+})(XMLHttpRequest.prototype.send), null"""
 MIGRATING = """(real => window.fetch = async (path, options) => {
   const response = await real(path, options);
   if (path !== "v1/buckets") return response;
@@ -42,6 +55,7 @@ def page(browser: Browser, store: Store) -> Iterator[Page]:
     opened = prepare(browser.open(f"{store.url}#/files/"))
     opened.js(SMALL_PAGES)
     opened.js(SMALL_PARTS)
+    opened.js(FAULTS)
     yield opened
     forget_refusals(opened)
     opened.close()
@@ -119,8 +133,72 @@ def test_a_delete_asks_again_until_it_says_what_it_does(store: Store, page: Page
         store.call("PUT", *change)
         click_twice(page, "Delete", "dialog")
         assert (text in page.text("dialog"), page.js("tap.writes")) == (True, 0)
+    store.write("paused", "in/d", "one")  # A folder in use asks only once.
     click_twice(page, "Delete", "dialog")
     page.wait(f"{ROWS}.join() === 'z' && {FOCUSED_ROW} === 'z'")
+
+
+def ask_to_delete(page: Page, *names: str) -> None:
+    for name in names:
+        press(page, f"[data-name='{name}'] input")
+    click_twice(page, "Delete…", ".selection")
+
+
+@pytest.mark.parametrize(
+    ("bucket", "folder", "chosen"),
+    [
+        ("strict", "two/", ["in/a", "in/b"]),
+        ("strict", "unread/", ["in/a", "in/b"]),
+        ("sloppy", "one/", ["in/a"]),
+        ("sloppy", "whole/", ["in/"]),
+        ("sloppy", "waiting/", ["in/", "late/"]),
+        ("split", "two/", ["in/a", "in/b"]),
+    ],
+)
+def test_a_delete_that_waits_out_a_failure_spares_a_newer_file(
+    store: Store, page: Page, bucket: str, folder: str, chosen: list[str]
+) -> None:
+    keys = [f"{folder}in/a", f"{folder}in/b"]
+    for key in keys:
+        context = store.read_context(bucket, key)
+        store.write(bucket, key, "old")
+        if bucket == "split":
+            store.write(bucket, key, "sibling", context)
+    store.write(bucket, f"{folder}late/c", "old")
+    visit(page, f"{bucket}/{folder}{'' if 'in/' in chosen else 'in/'}")
+    ask_to_delete(page, *(folder + name for name in chosen))
+    page.js("window.isDown = true")
+    click_twice(page, "Delete", "dialog")
+    page.wait_for_text("The queue is paused")
+    store.write(bucket, keys[0], "theirs")
+    page.js("isDown = false, document.querySelector('.tasks .notice button')?.click()")
+    page.wait("document.querySelector('.tasks .bad') && !document.querySelector('.tasks progress')")
+    assert "Somebody has written this file meanwhile" in page.text(".tasks .bad")
+    other = ["old"] if chosen == ["in/a"] else []
+    assert [store.read(bucket, key) for key in keys] == [["theirs"], other]
+    page.js("document.querySelectorAll('.tasks [aria-label=Close]').forEach(each => each.click())")
+    page.wait("!document.querySelector('.tasks section')")
+
+
+def test_a_selected_file_is_checked_after_it_has_left_the_page(store: Store, page: Page) -> None:
+    for name in "bc":
+        store.write("sloppy", f"paged/{name}", "one")
+    visit(page, "sloppy/paged/")
+    store.write("sloppy", "paged/a", "one")
+    ask_to_delete(page, "paged/c")
+    store.write("sloppy", "paged/c", "theirs")
+    click_twice(page, "Delete", "dialog")
+    assert ("paged/c 6 B" in page.text("dialog"), page.js("tap.writes")) == (True, 0)
+
+
+def test_an_upload_whose_response_is_lost_blames_nobody(page: Page, tmp_path: Path) -> None:
+    (path := tmp_path / "item").write_text("mine")
+    visit(page, "sloppy/lost/")
+    page.js(LOSE_RESPONSE)
+    page.choose(path)
+    page.wait_for_text("It may be your own upload")
+    assert [word for word in ("Somebody", "Nothing") if word in page.text(".tasks")] == []
+    click_twice(page, "Keep the stored", ".tasks")
 
 
 def test_the_last_page_is_found_and_deleted(store: Store, page: Page) -> None:

@@ -7,6 +7,9 @@ export const CHANGED = "This has changed since you opened the dialog, so nothing
 /** @type {WeakSet<EventTarget>} The controls whose action has not ended. */
 const busy = new WeakSet();
 
+/** @type {(one: unknown, other: unknown) => boolean} */
+const isEqual = (one, other) => JSON.stringify(one) === JSON.stringify(other);
+
 /**
  * Return a listener that runs `action`, unless the same control is still running it. An error is shown in a dialog,
  * unless it has no message, as when the user has declined. `repeats.js` drops the second click of a double click.
@@ -36,14 +39,21 @@ export const once = action => async event => {
  * @template State
  * @param {() => Promise<State>} read
  * @param {(state: State) => Record<string, any>} describe Returns the options of `openDialog`.
+ * @param {(state: State) => unknown} essenceOf Returns the part whose change always asks again. A change of only the
+ *   rest asks once, because it may never stop changing.
  */
-export async function openChange(read, describe) {
+export async function openChange(read, describe, essenceOf = state => state) {
+  let hasRestChanged = false;
   /** @param {State} seen */
   const optionsFor = seen => {
     const options = describe(seen);
     const requireUnchanged = async () => {
       const present = await read();
-      if (JSON.stringify(present) === JSON.stringify(seen)) return;
+      if (isEqual(present, seen)) return;
+      if (isEqual(essenceOf(present), essenceOf(seen))) {
+        if (hasRestChanged) return;
+        hasRestChanged = true;
+      }
       dialog.update(optionsFor(present));
       throw new Error(CHANGED);
     };

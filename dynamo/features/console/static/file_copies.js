@@ -162,7 +162,7 @@ function listTasks(action, source, rows, target) {
     const error = new ApiError(400, "into_itself", `Its new name would be ${place}. ${action.verb} it separately.`);
     return {name: key, size: 0, run: async () => { throw error; }};
   };
-  return rows.map(({name, isFolder}) => (isFolder ? folderTask(action.queue, source.bucket, name, keys => keys.map(taskFor)) : taskFor(name)));
+  return rows.map(({name, isFolder}) => (isFolder ? folderTask(action.queue, source.bucket, name, files => files.map(({key}) => taskFor(key))) : taskFor(name)));
 }
 
 /** Return a task that replaces a target only if it still is what the user was asked about. */

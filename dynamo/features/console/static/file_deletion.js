@@ -1,24 +1,24 @@
-// The dialogs that delete files and folders. They ask again if the files or the bucket's versioning have changed.
+// The dialogs that delete files and folders. They ask again if the files or the bucket's versioning have changed,
+// but only once for the contents of folders, to which an application may write all the time.
 import {html, nothing} from "./vendor/lit-html.js";
 import {openChange} from "./actions.js";
 import {get, pathOf} from "./api.js";
 import {redraw} from "./drawing.js";
 import {ASKED_MAX, focusRowAfter, listing, readShownRows} from "./file_listing.js";
 import {readable} from "./file_names.js";
-import {readState} from "./file_state.js";
+import {readListedState, readState, stateOfListed} from "./file_state.js";
 import {deleteAll, deletes, deleteRows} from "./file_tasks.js";
 import {count, day, files, size} from "./format.js";
 
-/** @import {FileState} from './file_state.js' */
+/** @import {FileState, ListedFile} from './file_state.js' */
 /**
  * @typedef {object} Row
  * @property {string} name
  * @property {boolean} [isFolder]
- * @property {FileState} [seen] The state of a file, if it is known.
+ * @property {FileState} [seen] The state of a file.
  * @property {Contents | null} [contents] The files of a folder.
  */
 /** @typedef {{listed: unknown[], hasMore: boolean}} Contents */
-/** @typedef {{key: string, etag: string, size: number, modified: string, versions?: number, unreadable?: boolean}} ListedFile */
 
 /** The number of names listed in the confirmation. */
 const NAMES_SHOWN = 5;
@@ -68,9 +68,8 @@ async function readRows(bucket, rows) {
   return Promise.all(rows.map(async ({name, isFolder}, at) => {
     if (isFolder) return {name, isFolder, contents: at < NAMES_SHOWN ? await readContents(bucket, name) : null};
     const file = listed.find(({key}) => key === name);
-    if (!file || file.unreadable) return {name};
-    if ((file.versions ?? 1) > 1) return {name, siblings: [file.versions, file.etag], seen: {exists: true, context: ""}};
-    return {name, seen: {exists: true, context: "", etag: file.etag, size: file.size, modified: file.modified}};
+    // New files may have pushed it off the page.
+    return {name, seen: file ? stateOfListed(file) : await readListedState(bucket, name)};
   }));
 }
 
@@ -124,7 +123,7 @@ function askToDelete(bucket, firstName, read, started) {
         focusRowAfter(rows.map(row => row.name));
       },
     };
-  });
+  }, ([rows, undoText]) => [rows.map(row => row.seen), undoText]);
 }
 
 /**
@@ -147,7 +146,7 @@ export function askToDeleteAll(bucket, folder, begin) {
       deletes.add([deleteAll(bucket, prefix)]);
       forgetSelection();
     },
-  }));
+  }), ([, undoText]) => undoText);
 }
 
 function forgetSelection() {

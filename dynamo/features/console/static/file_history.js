@@ -133,9 +133,11 @@ async function restore(version, changed) {
   if (isBusy) return;
   past.isBusy = true;
   redraw();
-  const news = await restoreOver(bucket, key, version, seen).then(
+  // A file in use may never stop changing, so a second click restores. The replaced content stays as an old version.
+  const isConfirmed = past.news?.askedAbout === version.id;
+  const news = await (isConfirmed ? restoreFile(bucket, key, version.id) : restoreOver(bucket, key, version, seen)).then(
     remarks => ({text: `Restored the version of ${time(version.modified)}. ${remarks}`.trim()}),
-    error => ({text: error.message, isBad: true}));
+    error => ({text: error.message, isBad: true, askedAbout: error.askedAbout}));
   await report(bucket, key, news, changed);
   past.isBusy = false;
   redraw();
@@ -145,7 +147,8 @@ async function restore(version, changed) {
 async function restoreOver(bucket, key, version, seen) {
   const {versions: [newest]} = await readPage(bucket, key);
   if (newest.id !== seen.id || newest.etag !== seen.etag) {
-    throw new Error("Somebody has changed this file meanwhile, so nothing was restored. Check its versions, and restore again.");
+    const error = new Error("Somebody has changed this file meanwhile, so nothing was restored. Check its versions, and restore again.");
+    throw Object.assign(error, {askedAbout: version.id});
   }
   return restoreFile(bucket, key, version.id);
 }

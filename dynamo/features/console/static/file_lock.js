@@ -87,22 +87,32 @@ async function reread(lock, name, part) {
   return lock[name];
 }
 
+/** Return true if a lock's version is known not to be the current one. */
+const readIsOld = ({bucket, key, version}, part) => get(pathTo({bucket, key}, part)).then(current => current.version !== version, error => {
+  if (![403, 404, 405].includes(error.status)) throw error;
+  return error.status !== 403; // The file has been deleted.
+});
+
+const oldVersionNotice = isOld => html`<p class="notice" ?hidden=${!isOld}>This version is no longer the current one.
+  The change applies only to this old version.</p>`;
+
 function editRetention(lock, changed) {
   const read = async () => {
     const {retention} = await reread(lock, "retention", "retention");
-    return retention?.active ? retention : null;
+    return {old: retention?.active ? retention : null, isOld: await readIsOld(lock, "retention")};
   };
-  return openChange(read, old => describeRetention(lock, old, changed));
+  return openChange(read, state => describeRetention(lock, state, changed));
 }
 
 /** Return the dialog's options for a version whose active retention is `old`, or null. */
-function describeRetention(lock, old, changed) {
+function describeRetention(lock, {old, isOld}, changed) {
   const first = {mode: old?.mode ?? "GOVERNANCE", until: old ? localValue(old.until) : ""};
   const isCompliance = old?.mode === "COMPLIANCE";
   // The field has no seconds, so an untouched one would shorten the period.
   const endOf = until => (old && until === first.until ? old.until : new Date(until).toJSON());
   const needsBypass = ({mode, until}) => old?.mode === "GOVERNANCE" && (mode !== old.mode || Date.parse(endOf(until)) < Date.parse(old.until));
   const form = fields => html`
+    ${oldVersionNotice(isOld)}
     ${modeChoices(first.mode, isCompliance ? [old.mode] : undefined)}
     ${old && !isCompliance ? choice("mode", "", first.mode, "No retention", "Whoever may delete versions can delete this one.") : nothing}
     <label ?hidden=${!fields.mode}>Keep this version until, in your time zone
@@ -114,13 +124,14 @@ function describeRetention(lock, old, changed) {
     title: html`Retention of <bdi>${readable(lock.key)}</bdi>`,
     button: "Save",
     content: ({fields}) => form({...first, ...fields}),
-    act: async ({mode, until, bypass}) => {
+    act: async ({mode, until, bypass}, requireUnchanged) => {
       const retention = mode ? {mode, until: endOf(until)} : null;
       if (old && mode === old.mode && retention.until === old.until) return;
       if (retention && Date.parse(retention.until) <= now()) throw new Error("Choose a time in the future.");
       if (mode === "COMPLIANCE") {
         await confirmWarnings([{kind: "irreversible", message: "COMPLIANCE mode cannot be undone. Nobody, not even the admin, can delete "
           + `this version of ${lock.bucket}/${lock.key} until ${describeEnd(retention.until)}, or shorten that period.`}]);
+        await requireUnchanged();
       }
       await putLock(lock, "retention", {retention, bypass_governance: Boolean(bypass)}, changed);
     },
@@ -133,12 +144,12 @@ async function toggleHold(lock, changed) {
     changed();
     return openDialog({title: "Legal hold", content: () => html`<p>Somebody has ${isHeld ? "removed" : "placed"} the hold already.</p>`});
   }
-  openDialog({
+  return openChange(() => readIsOld(lock, "legal-hold"), isOld => ({
     title: html`${isHeld ? "Remove the legal hold from" : "Place a legal hold on"} <bdi>${readable(lock.key)}</bdi>?`,
     button: isHeld ? "Remove the hold" : "Place the hold",
     isDangerous: isHeld,
-    content: () => html`<p>${isHeld ? "Clients and lifecycle rules can then delete this version, unless a retention protects it."
+    content: () => html`${oldVersionNotice(isOld)}<p>${isHeld ? "Clients and lifecycle rules can then delete this version, unless a retention protects it."
       : "Nobody can delete this version until the hold is removed. Any key that may place a hold may also remove it."}</p>`,
     act: () => putLock(lock, "legal-hold", {legal_hold: !isHeld}, changed),
-  });
+  }));
 }

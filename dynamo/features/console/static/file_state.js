@@ -1,5 +1,5 @@
 // The present state of one file, and writes that replace only the state that the user has seen.
-import {ask, errorOf, pathOf, send} from "./api.js";
+import {ask, errorOf, get, pathOf, send} from "./api.js";
 import {bucketNamed} from "./bucket_list.js";
 import {within} from "./long_requests.js";
 import {may} from "./session.js";
@@ -12,7 +12,9 @@ import {isTemporary} from "./task_queue.js";
  * @property {string} [etag] Without quotes. A file with siblings has none.
  * @property {number} [size]
  * @property {string} [modified]
+ * @property {string} [listed] What identifies the state in a listing, if it comes from one.
  */
+/** @typedef {{key: string, etag: string, size: number, modified: string, versions?: number, unreadable?: boolean}} ListedFile */
 
 /** @type {FileState} */
 export const ABSENT = {exists: false, context: ""};
@@ -47,6 +49,26 @@ export async function readState(bucket, key, signal = new AbortController().sign
     return {exists: null, context: ""};
   }
   throw errorOf(status, null, headers.get("Retry-After"));
+}
+
+/**
+ * @param {ListedFile} file
+ * @returns {FileState}
+ */
+export function stateOfListed({etag, size, modified, versions = 1, unreadable}) {
+  const state = {exists: unreadable ? null : true, context: "", listed: `${versions} ${etag}`};
+  return unreadable || versions > 1 ? state : {...state, etag, size, modified};
+}
+
+/**
+ * Return a file's state as a listing shows it, which needs no permission to read the file.
+ * @param {string} bucket
+ * @param {string} key
+ * @param {AbortSignal} [signal]
+ */
+export async function readListedState(bucket, key, signal = new AbortController().signal) {
+  const {objects: [file]} = await get(`${pathOf(bucket)}/objects?${new URLSearchParams({prefix: key, limit: "1"})}`, {signal: within(signal)});
+  return file?.key === key ? stateOfListed(file) : ABSENT;
 }
 
 /**

@@ -1,7 +1,7 @@
 // The task queues, and the tasks that delete files. They continue while other pages are open.
 import {get, pathOf, send} from "./api.js";
 import {ASKED_MAX, refreshSoon} from "./file_listing.js";
-import {writeOver} from "./file_state.js";
+import {isSameState, readListedState, readState, stateOfListed, writeOver} from "./file_state.js";
 import {newIdempotencyKey, SILENCE_MS, within} from "./long_requests.js";
 import {keepWork} from "./session.js";
 import {TaskQueue} from "./task_queue.js";
@@ -35,22 +35,22 @@ addEventListener("beforeunload", event => {
 
 /** Delete the files of rows of a list. For a folder, delete all files whose names begin with it. */
 export function deleteRows(bucket, rows) {
-  const [{name, seen}] = rows;
-  // The bulk request takes no conditions.
-  if (rows.length === 1 && seen) return deletes.add(seen.exists === false ? [] : [deleteTask(bucket, name, {"Idempotency-Key": newIdempotencyKey()}, seen)]);
-  const keys = rows.filter(row => !row.isFolder).map(row => row.name);
-  deletes.add([...rows.filter(row => row.isFolder).map(row => deleteAll(bucket, row.name)), ...deleteTasks(bucket, keys)]);
+  const files = rows.filter(row => !row.isFolder && row.seen.exists !== false);
+  // A bulk request takes no conditions, so it must not wait behind other tasks.
+  const tasks = deleteTasks(bucket, files, deletes.isBusy ? 1 : BATCH_FILES);
+  deletes.add([...tasks, ...rows.filter(row => row.isFolder).map(row => deleteAll(bucket, row.name))]);
 }
 
 /** Return a task that deletes all files whose names begin with `prefix`. */
-export const deleteAll = (bucket, prefix) => folderTask(deletes, bucket, prefix, keys => deleteTasks(bucket, keys));
+export const deleteAll = (bucket, prefix) => folderTask(deletes, bucket, prefix,
+  files => deleteTasks(bucket, files.map(file => ({name: file.key, seen: stateOfListed(file)})), BATCH_FILES));
 
-/** Return a task that adds `tasksFor(keys)` to `queue` for the files after `after` whose names begin with `prefix`. */
+/** Return a task that adds `tasksFor(files)` to `queue` for the listed files after `after` whose names begin with `prefix`. */
 export function folderTask(queue, bucket, prefix, tasksFor, after = "") {
   const run = async signal => {
     const asked = new URLSearchParams({prefix, start_after: after, limit: ASKED_MAX});
     const told = await get(`${pathOf(bucket)}/objects?${asked}`, {signal: within(signal)});
-    const tasks = tasksFor(told.objects.map(({key}) => key));
+    const tasks = tasksFor(told.objects);
     // The rest is listed when these are done, so any number of files fits into memory.
     if (told.next !== null) tasks.push(folderTask(queue, bucket, prefix, tasksFor, told.next));
     queue.add(tasks);
@@ -59,10 +59,10 @@ export function folderTask(queue, bucket, prefix, tasksFor, after = "") {
 }
 
 /** Return a task for each batch of files. All requests of a batch share an idempotency key, so none deletes a write that followed another. */
-function deleteTasks(bucket, keys) {
+function deleteTasks(bucket, files, batchFiles) {
   const tasks = [];
-  for (let start = 0; start < keys.length; start += BATCH_FILES) {
-    const batch = keys.slice(start, start + BATCH_FILES);
+  for (let start = 0; start < files.length; start += batchFiles) {
+    const batch = files.slice(start, start + batchFiles);
     const headers = {"Idempotency-Key": newIdempotencyKey()};
     tasks.push(batch.length > 1 ? batchDeleteTask(bucket, batch, headers) : deleteTask(bucket, batch[0], headers));
   }
@@ -71,33 +71,51 @@ function deleteTasks(bucket, keys) {
 
 /**
  * Each file that the bulk request does not delete gets a task of its own, with the usual retries and
- * its own error. That also covers proxies that refuse the bulk request.
+ * its own error. That also covers proxies that refuse the bulk request, and a batch that has waited out a pause.
  */
-function batchDeleteTask(bucket, keys, headers) {
+function batchDeleteTask(bucket, files, headers) {
+  const keys = files.map(file => file.name);
   const task = {bucket, name: keys[0], size: 0, files: keys.length};
-  task.run = async signal => {
+  const {pauses} = deletes;
+  const sendBatch = () => {
     // Cancel does not abort the request, because only its response says which files are gone.
     const options = {body: JSON.stringify({keys}), headers: {...headers, "Content-Type": "application/json"}, signal: AbortSignal.timeout(SILENCE_MS)};
-    const deleted = new Set(await send("DELETE", `${pathOf(bucket)}/objects`, options).then(response => response.json()).then(told => told.deleted, () => []));
-    const remaining = keys.filter(key => !deleted.has(key));
+    return send("DELETE", `${pathOf(bucket)}/objects`, options).then(response => response.json()).then(told => told.deleted, () => []);
+  };
+  task.run = async signal => {
+    const deleted = new Set(await (deletes.pauses === pauses ? sendBatch() : []));
+    const remaining = files.filter(file => !deleted.has(file.name));
     deletes.shrink(task, remaining.length);
-    if (!signal.aborted) deletes.add(remaining.map(key => deleteTask(bucket, key, headers)));
+    if (!signal.aborted) deletes.add(remaining.map(file => deleteTask(bucket, file, headers)));
     refreshSoon(bucket);
   };
   return task;
 }
 
-/** Return a task that deletes a file, unless the node notices that it differs from the state `seen`. */
-function deleteTask(bucket, key, headers, seen = {exists: null}) {
+/** Return the state that a delete may replace, or null if the file has been written since it was `seen`. */
+async function readDeletable(bucket, key, seen, signal) {
+  const present = seen.listed && !seen.etag ? seen : await readState(bucket, key, signal);
+  if (present.exists === false) return seen;
+  if (present.etag || !seen.listed) return isSameState(seen, present) ? present : null;
+  // The file has siblings, or the user cannot read it.
+  const {exists, listed} = await readListedState(bucket, key, signal);
+  return exists === false || listed === seen.listed ? present : null;
+}
+
+/** Return a task that deletes a file. Each attempt first checks that it still has the state `seen`. */
+function deleteTask(bucket, {name, seen}, headers) {
+  const changedError = () => new Error("Somebody has written this file meanwhile, so it stays. To delete it, select it again.");
   const run = async signal => {
     try {
-      await writeOver(bucket, seen, guard => send("DELETE", pathOf(bucket, key), {headers: {...headers, ...guard}, signal: within(signal)}));
+      const state = await readDeletable(bucket, name, seen, signal);
+      if (!state) throw changedError();
+      await writeOver(bucket, state, guard => send("DELETE", pathOf(bucket, name), {headers: {...headers, ...guard}, signal: within(signal)}));
     } catch (error) {
-      if (error.code === "precondition_failed") throw new Error("Somebody has changed this file meanwhile, so it was not deleted.");
+      if (error.code === "precondition_failed") throw changedError();
       if (error.code !== "no_such_file") throw error;
     } finally {
       refreshSoon(bucket);
     }
   };
-  return {bucket, name: key, size: 0, run};
+  return {bucket, name, size: 0, run};
 }

@@ -36,6 +36,8 @@ class UploadTask {
   mayReplace = false;
   /** True if the file has changed since the user chose or confirmed the upload. */
   hasChanged = false;
+  /** True if that change may be an attempt of this upload whose response was lost. */
+  mayBeOwn = false;
   #file;
   /** @type {MultipartUpload | null} */
   #multipart = null;
@@ -90,9 +92,9 @@ class UploadTask {
    */
   async #look(signal) {
     const present = await readState(this.bucket, this.name, signal);
+    this.mayBeOwn = Boolean(this.#wasSent && present.exists) && (present.size ?? this.size) === this.size;
     this.#wasSent &&= hasGuard(this.bucket); // Otherwise a wrong guess would replace somebody's file.
-    const mayBeOwn = this.#wasSent && present.exists && (present.size ?? this.size) === this.size;
-    if (this.seen && (mayBeOwn || isSameState(this.seen, present))) return this.seen;
+    if (this.seen && ((this.mayBeOwn && this.#wasSent) || isSameState(this.seen, present))) return this.seen;
     this.hasChanged = this.seen !== null;
     this.mayReplace = this.#wasSent = false;
     this.#retryKey = newIdempotencyKey();

@@ -62,7 +62,7 @@ function requestOf(prefix, {how, moment, exact}) {
 
 /** Ask how to restore a folder, show what would change, and do it. Then call `done` with a sentence. */
 export function askToRestore(bucket, prefix, done, how = "deleted") {
-  const state = {asked: "", plan: null, error: "", done: null};
+  const state = {asked: "", plan: null, error: "", done: null, hasChanged: false};
   const before = localTime(now() - 3600000);
   const readPlan = (wanted, asked) => {
     let looks = 0;
@@ -74,19 +74,20 @@ export function askToRestore(bucket, prefix, done, how = "deleted") {
     if (state.asked === asked) Object.assign(state, found);
     dialog.draw();
   };
+  // A folder in use may never stop changing, so ask again only once. The replaced contents stay as old versions.
   const requireSamePlan = async wanted => {
     const {plan: seen, asked} = state;
     const present = await readPlan(wanted, asked);
     if (state.asked !== asked) throw new Error("Your choice has changed, so nothing was restored.");
-    if (JSON.stringify(present.changes) === JSON.stringify(seen?.changes)) return;
-    Object.assign(state, {plan: present, error: ""});
+    if (state.hasChanged || JSON.stringify(present.changes) === JSON.stringify(seen?.changes)) return;
+    Object.assign(state, {plan: present, error: "", hasChanged: Boolean(seen)});
     throw new Error(`${seen ? "Files have changed meanwhile, so nothing" : "Nothing"} was restored yet. Check the preview, and confirm again.`);
   };
   const content = ({fields, isBusy}) => {
     const wanted = requestOf(prefix, {how, moment: before, ...fields});
     const asked = JSON.stringify(wanted);
     if (asked !== state.asked) {
-      Object.assign(state, {asked, plan: null, error: ""});
+      Object.assign(state, {asked, plan: null, error: "", hasChanged: false});
       if (wanted) setTimeout(plan, PAUSE_MS, wanted, asked);
     }
     const isMoment = (fields.how ?? how) === "moment";

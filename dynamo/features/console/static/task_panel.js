@@ -56,6 +56,7 @@ function hide() {
 
 function heading({queue, doing, did}) {
   const {isBusy, total, done, stopped, paused} = queue;
+  if (!isBusy && !done && queue.aside.some(task => task.mayBeOwn)) return "Upload not confirmed";
   if (!isBusy) return done ? `${did} ${files(done)}` : `Nothing ${did.toLowerCase()}`;
   const word = stopped ? "Stopped" : paused ? "Waiting" : doing;
   // The files of a folder are counted only when they are listed.
@@ -130,8 +131,8 @@ function question(queue) {
   return html`<div class="notice">
     <p>${isKnown ? html`${one ? html`<bdi>${readable(targetOf(aside[0]))}</bdi> exists` : `${files(aside.length)} exist`} already.`
       : html`Your key may not see if ${one ? html`<bdi>${readable(aside[0].name)}</bdi> exists` : "these files exist"} already. An upload replaces what is there.`}
-      ${aside.some(task => task.hasChanged) ? `Somebody has written ${one ? "it" : "some of them"} meanwhile.` : nothing}
-      Nothing was changed there yet.</p>
+      ${aside.some(task => task.hasChanged && !task.mayBeOwn) ? `Somebody has written ${one ? "it" : "some of them"} meanwhile.` : nothing}
+      ${aside.some(task => task.mayBeOwn) ? `${one ? "It" : "Some"} may be your own upload, which the node did not confirm.` : "Nothing was changed there yet."}</p>
     ${one && aside[0].seen.etag ? html`<p class="dim">The stored file has ${size(aside[0].seen.size)}, and was changed ${day(aside[0].seen.modified)}.</p>` : nothing}
     ${one ? nothing : html`<details><summary>Show them</summary>${list(aside, task => html`
       <button @click=${() => replace([task])}>Replace</button>`, targetOf)}</details>`}

@@ -52,6 +52,11 @@ export class TaskQueue {
     return this.waiting.length + this.running.size > 0;
   }
 
+  /** A number that changes whenever the queue pauses or resumes. */
+  get pauses() {
+    return this.#pauses;
+  }
+
   /** True if no task is running, queued, failed or awaiting a decision. */
   get isQuiet() {
     return !this.isBusy && !this.failed.length && !this.aside.length;
