@@ -197,6 +197,7 @@ def test_delete_after_a_search_affects_only_the_matches(show: Open) -> None:
     page.wait("document.querySelectorAll('.list tbody tr').length === 200")
     page.js("document.querySelector('thead input').click()")
     page.click_button("Delete everything with this prefix", ".tools")
+    page.wait("document.querySelector('dialog [name=sure]')")
     page.js("document.querySelector('dialog [name=sure]').click()")
     page.click_button("Delete everything", "dialog")
     page.wait_for_text("Deleted 250 files", 60)

@@ -236,6 +236,10 @@ async def test_retention_and_hold_change_on_the_version_that_is_shown(node, brow
     assert (await read(node, f"vault/retention/{FILE}"))["retention"]["mode"] == "GOVERNANCE"
     await put(node, f"buckets/vault/objects/{FILE}", b"second", **AS_OWNER)
     press(page, "[name=understood]")
+    page.click_button("Make the change", "dialog")
+    expect(page, "This version is no longer the current one.")
+    save(page)
+    press(page, "[name=understood]")
     answer(page, "Make the change")
     assert (await read(node, f"vault/retention/{FILE}"))["retention"] is None
 
