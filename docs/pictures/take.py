@@ -167,7 +167,7 @@ def save(page: Page, name: str, color_scheme: str = "light") -> None:
     """Save the page with a palette of 256 colors, which makes the file much smaller."""
     page.prefer(color_scheme=color_scheme)
     path = HERE / f"{name}.png"
-    page.js("document.activeElement.blur()")
+    page.js("document.activeElement.style.outline = 'none'")
     page.picture(path, whole=False)
     with Image.open(path) as picture:
         reduced = picture.convert("RGB").quantize(method=Image.Quantize.MAXCOVERAGE, kmeans=1)

@@ -294,6 +294,15 @@ def test_an_address_never_gets_the_rule_of_another_on_its_host(scene: Scene) -> 
         assert scene.call("GET", "buckets/hosted/webhooks") == before
 
 
+def test_the_names_follow_the_chosen_webhook_after_an_edit(scene: Scene) -> None:
+    scene.visit("settings/usual")
+    scene.press("Webhooks: ")
+    scene.fill(prefix="other/")
+    scene.fill(webhook="usual")
+    outcome = scene.save()
+    assert (outcome.titles, outcome.writes) == ([], [])
+
+
 def test_a_mirror_takes_a_new_secret_alone_and_refuses_a_path(scene: Scene) -> None:
     scene.make_bucket("addressed", STATES["usual"])
     scene.visit("settings/addressed")

@@ -44,6 +44,13 @@ function eventsFor(only, similar) {
   return kinds.length ? kinds : null;
 }
 
+/** Let the fields follow the rule of the chosen webhook again, although the user has edited them for another. */
+function resetNames({target}) {
+  const {value, form} = target;
+  form.reset();
+  target.value = value;
+}
+
 export const addWebhook = (name, changed) => openSetting(name, changed, {fields: ["rules", "allowed"], read: readWebhooks}, ({rules, allowed}) => {
   const labelOf = webhook => [webhook, rules.find(rule => rule.webhook === webhook)?.address].filter(Boolean).join(", ");
   const choices = [...(managesCluster() ? [["", "A new address"]] : []), ...allowed.map(webhook => [webhook, labelOf(webhook)])];
@@ -64,7 +71,7 @@ export const addWebhook = (name, changed) => openSetting(name, changed, {fields:
       const mayExist = !webhook && rules.some(rule => rule.address === URL.parse(url.trim())?.origin);
       const same = mayExist || alike.length > 1 ? "as now" : first && `${eventWords((alike[0] ?? first).events)}, as now`;
       const secret = (label, key) => field(label, key, {type: "password"});
-      return html`${allowed.length ? html`<label>Send to <select name="webhook" autofocus>${options(choices)}</select></label>` : nothing}
+      return html`${allowed.length ? html`<label>Send to <select name="webhook" autofocus @input=${resetNames}>${options(choices)}</select></label>` : nothing}
         ${webhook ? nothing : field("Address of the receiver", "url", {hint: "https://app.example.com/hook", type: "url", isFirst: true})}
         <label>For files that are <select name="only">${options(EVENTS)}
           ${same ? html`<option value="same" selected>${same}</option>` : nothing}</select></label>

@@ -76,8 +76,12 @@ def _render_acl(name: str, patterns: tuple[str, ...]) -> str:
     return "\n".join(f"    acl {name} var(txn.route) -m reg '{pattern}'" for pattern in patterns)
 
 
+def _list_dns_nodes(upstreams: Upstreams) -> list[str]:
+    return [node.name for node in upstreams.nodes if find_host_name(node.api)]
+
+
 def _render_servers(addresses: dict[str, str], check_options: str, upstreams: Upstreams) -> str:
-    dns_nodes = {node.name for node in upstreams.nodes if find_host_name(node.api)}
+    dns_nodes = _list_dns_nodes(upstreams)
     servers = list(addresses.items())
     for name, address in addresses.items():
         if name in dns_nodes:
@@ -93,10 +97,13 @@ def _render_servers(addresses: dict[str, str], check_options: str, upstreams: Up
 
 def _render_addressee(upstreams: Upstreams) -> str:
     """A leaving node fails its health check, but must still get the request that keeps it."""
-    dns_suffixes = (":dns", ":dns:unchecked") if upstreams.host_names else ()
+    rules = [("", "found"), (":unchecked", "found")]
+    if dns_nodes := " ".join(_list_dns_nodes(upstreams)):
+        # HAProxy tries no further rule after one whose server does not exist.
+        rules[1:1] = [(suffix, f"str {dns_nodes}") for suffix in (":dns", ":dns:unchecked")]
     return "\n".join(
-        f"    use-server %[var(txn.node)]{suffix} if {{ var(txn.node) -m found }}"
-        for suffix in ("", *dns_suffixes, ":unchecked")
+        f"    use-server %[var(txn.node)]{suffix} if {{ var(txn.node) -m {match} }}"
+        for suffix, match in rules
     )
 
 
