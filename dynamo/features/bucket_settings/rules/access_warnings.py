@@ -75,8 +75,8 @@ def find_ineffective_access(name: str, properties: BucketProperties) -> Iterator
         is_open = describe_anonymous_access(name, properties).activities
         state = "has no public files" if is_open else "is not public"
         message = (
-            f"With these settings, bucket {name} {state}, and its website serves only the files "
-            "that anonymous clients may read."
+            f"Bucket {name} {state}, and its website serves only the files that anonymous "
+            "clients may read."
         )
         yield ChangeWarning("no_effect", "website", message)
     for rule in decode_rules(properties.document(CORS)):
