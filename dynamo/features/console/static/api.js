@@ -92,6 +92,9 @@ export async function get(path, options) {
   return (await send("GET", path, options)).json();
 }
 
+/** Like `get`, but return null for status 403. */
+export const getIfAllowed = path => get(path).catch(error => (error.status === 403 ? null : Promise.reject(error)));
+
 /** Send `value` as JSON and return the parsed response. */
 export async function post(path, value = {}, method = "POST") {
   const headers = {"Content-Type": "application/json"};

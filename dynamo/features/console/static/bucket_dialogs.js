@@ -1,7 +1,7 @@
 // Dialogs for creating and deleting buckets.
 import {html, nothing} from "./vendor/lit-html.js";
 import {openChange} from "./actions.js";
-import {get, pathOf, post, send} from "./api.js";
+import {get, getIfAllowed, pathOf, post, send} from "./api.js";
 import {properties, propertyFields} from "./bucket_properties.js";
 import {showWarnings} from "./change_warnings.js";
 import {clientExamples} from "./client_examples.js";
@@ -65,7 +65,7 @@ export function deleteBucket(name, changed) {
   let counts;
   const read = async () => {
     // The admin token may not list files.
-    const list = query => get(`${pathOf(name)}/${query}`).catch(error => (error.status === 403 ? null : Promise.reject(error)));
+    const list = query => getIfAllowed(`${pathOf(name)}/${query}`);
     const [bucket, page, deleted] = await Promise.all([get(pathOf(name)), list("objects?limit=1"), list("deleted?scan_limit=1"), loadDeletedBuckets()]);
     counts = bucket; // They are not compared, or a bucket that is in use could never be deleted.
     // Unless the bucket is known to be empty, the user must type its name. The count of old versions lags.

@@ -2,7 +2,7 @@
 // but only once for the contents of folders, to which an application may write all the time.
 import {html, nothing} from "./vendor/lit-html.js";
 import {openChange} from "./actions.js";
-import {get, pathOf} from "./api.js";
+import {getIfAllowed, pathOf} from "./api.js";
 import {redraw} from "./drawing.js";
 import {ASKED_MAX, focusRowAfter, listing, readShownRows} from "./file_listing.js";
 import {readable} from "./file_names.js";
@@ -24,32 +24,23 @@ import {count, day, files, size} from "./format.js";
 const NAMES_SHOWN = 5;
 
 /**
- * Return null for a refusal, because a key that may delete need not be allowed to list.
- * @param {{status?: number}} error
- */
-function unlessDenied(error) {
-  if (error.status !== 403) throw error;
-  return null;
-}
-
-/**
  * Return the sentence that says whether deleted files can be restored.
  * @param {string} bucket
  * @param {string} prefix
  */
 async function readUndoText(bucket, prefix) {
-  const told = await get(`${pathOf(bucket)}/deleted?${new URLSearchParams({prefix, scan_limit: "1"})}`).catch(unlessDenied);
+  const told = await getIfAllowed(`${pathOf(bucket)}/deleted?${new URLSearchParams({prefix, scan_limit: "1"})}`);
   return told?.versioning === "on" ? "This bucket keeps old versions, so you can restore them afterwards." : "This cannot be undone.";
 }
 
 /**
- * Return the first page of all files with a prefix.
+ * Return the first page of all files with a prefix, or null: a key that may delete need not be allowed to list.
  * @param {string} bucket
  * @param {string} prefix
  * @returns {Promise<Contents | null>}
  */
 async function readContents(bucket, prefix) {
-  const told = await get(`${pathOf(bucket)}/objects?${new URLSearchParams({prefix, limit: `${ASKED_MAX}`})}`).catch(unlessDenied);
+  const told = await getIfAllowed(`${pathOf(bucket)}/objects?${new URLSearchParams({prefix, limit: `${ASKED_MAX}`})}`);
   return told && {listed: told.objects.map((/** @type {ListedFile} */ file) => [file.key, file.etag, file.versions]), hasMore: told.next !== null};
 }
 
