@@ -33,6 +33,7 @@ from bench.harness.balancer import PRINTED, TRUST_BALANCER, running_printed_bala
 from bench.harness.clusters import exported
 from bench.harness.costs import take_turns
 from bench.harness.crowd_jobs import FILES, Figures, Trial
+from bench.harness.headlines import parse_with_headlines, publish_headlines
 from bench.harness.nodes import MIB, PROCESSES, ROOT, free_port, list_down_reports
 from bench.harness.own_errors import raise_file_limit
 from bench.harness.report import add_quick, format_range, format_table, make_parser, publish, say
@@ -185,7 +186,7 @@ def main() -> None:
     add("--balancer", choices=PRINTED)
     quick_jobs = ["50-clients", "5-downloads", "2x"]
     add_quick(parser, stores=["ours"], jobs=quick_jobs, rounds=1, seconds=2)
-    options = parser.parse_args()
+    options = parse_with_headlines(parser)
     if options.nodes < 3 or min(options.rounds, options.seconds, options.processes) < 1:
         parser.error("--nodes must be at least 3, and the other numbers must be positive.")
     if not options.stores and not options.commit:
@@ -205,6 +206,7 @@ def main() -> None:
             loads = {column.label: partial(measure, column, job, options) for column in columns}
             texts.append(format_job(job.title, take_turns(loads, options.rounds)))
     publish("\n\n".join(texts), options.page, name_section(options))
+    publish_headlines(options)
 
 
 if __name__ == "__main__":

@@ -8,6 +8,7 @@ import pytest
 from bench.harness.everyday_requests import format_tail, time_requests
 from bench.harness.headlines import format_headlines
 from tools.release.benchmarks import (
+    CROWD_ROW,
     NO_FIGURE,
     PAGE,
     STALLED_ROW,
@@ -35,6 +36,23 @@ STALLS = """<!-- gray_requests: begin -->
 | GET 4 KiB, 6 nodes | 2.0 / 3.0 | 9.0 / 25 | 600 / 700 | 40 / 700 |
 <!-- gray_requests: end -->
 """
+CROWDS = """<!-- crowds: begin -->
+3 servers.
+
+| Beside 50 clients | dynamo | MinIO |
+| --- | ---: | ---: |
+| light key: p99, ms | 10 (9-11) | 20 (19-21) |
+
+| Beside 500 clients | dynamo | MinIO |
+| --- | ---: | ---: |
+| light key: p50, ms | 50 (40-60) | 100 (90-110) |
+| light key: p99, ms | 100 (90-110) | 1200 (1100-1300) |
+
+| Beside 200 downloads | dynamo | MinIO |
+| --- | ---: | ---: |
+| light key: p99, ms | 200 (190-210) | 600 (590-610) |
+<!-- crowds: end -->
+"""
 
 
 def test_a_store_with_tls_is_compared_with_dynamo_with_tls() -> None:
@@ -46,9 +64,14 @@ def test_a_store_with_tls_is_compared_with_dynamo_with_tls() -> None:
     }
 
 
-def test_the_last_row_compares_three_nodes_of_which_one_stalls() -> None:
+def test_the_row_of_a_stall_compares_three_nodes_of_which_one_stalls() -> None:
     last_row = format_headlines(PEERS + STALLS).splitlines()[-1]
     assert last_row.replace(NO_FIGURE, "-") == f"| {STALLED_ROW} | 150 | - | 10.0 | - | - |"
+
+
+def test_the_row_of_a_crowd_comes_from_the_table_of_500_clients() -> None:
+    last_row = format_headlines(PEERS + STALLS + CROWDS).splitlines()[-1]
+    assert last_row.replace(NO_FIGURE, "-") == f"| {CROWD_ROW} | 12.0 | - | - | - | - |"
 
 
 def test_failed_requests_give_no_ratio() -> None:
@@ -63,10 +86,11 @@ def test_failed_requests_give_no_ratio() -> None:
         (STALLED_ROW, "MinIO", "150", "300"),
         (STALLED_ROW, "Garage", "10.0", NO_FIGURE),
         (STALLED_ROW, "SeaweedFS", NO_FIGURE, "1.0"),
+        (CROWD_ROW, "MinIO", "12.0", "3.0"),
     ],
 )
 def test_a_release_checks_each_kind_of_ratio(load: str, store: str, right: str, wrong: str) -> None:
-    times = find_times(read_tables(PEERS + STALLS), load, store)
+    times = find_times(read_tables(PEERS + STALLS + CROWDS), load, store)
     assert is_ratio_of(right, times)
     assert not is_ratio_of(wrong, times)
 

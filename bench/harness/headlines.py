@@ -1,11 +1,11 @@
-"""Derives the README's table of ratios from the tables of `peers` and `gray`."""
+"""Derives the README's table of ratios from the tables of `peers`, `gray` and `crowds`."""
 
 import argparse
 import math
 from pathlib import Path
 
 from bench.harness.report import format_table, publish
-from tools.release.benchmarks import NO_FIGURE, STALLED_ROW, find_times, read_tables
+from tools.release.benchmarks import NO_FIGURE, ROW_SOURCES, find_times, read_tables
 
 PEERS = ("MinIO", "MinIO, TLS", "Garage", "Garage, synced", "SeaweedFS")
 
@@ -35,7 +35,7 @@ def format_headlines(page_text: str) -> str:
     # One client measures latency, not throughput.
     omitted = (", 1 client", "its CPU time", "failed requests")
     loads = dict.fromkeys(load for load, _ in tables["peers"] if not load.endswith(omitted))
-    rows = [[load, *(format_ratio(load, peer) for peer in PEERS)] for load in (*loads, STALLED_ROW)]
+    rows = [[load, *(format_ratio(load, peer) for peer in PEERS)] for load in loads | ROW_SOURCES]
     rows = [row for row in rows if set(row[1:]) != {NO_FIGURE}]
     return format_table(["dynamo's speed relative to", *PEERS], rows)
 

@@ -7,10 +7,18 @@ from pathlib import Path
 from tools.release.project import read_version, search
 
 PAGE = "docs/reference/benchmarks.md"
-RETAKEN = ("peers", "recovery", "scaling", "gray", "gray_requests")
+RETAKEN = ("peers", "recovery", "scaling", "gray", "gray_requests", "crowds")
 
 STALLED_ROW = "GET 4 KiB, p90 while a node stalls"
-"""The row of the README that follows from `gray_requests`. All others follow from `peers`."""
+CROWD_ROW = "GET 4 KiB, p99 beside 500 clients"
+ROW_SOURCES = {
+    STALLED_ROW: ("gray_requests", "GET 4 KiB, 3 nodes", "{}: stalls"),
+    CROWD_ROW: ("crowds", "light key: p99, ms", "{}"),
+}
+"""The table, row and columns of each row of the README that does not follow from `peers`."""
+
+TABLE_STARTS = {"peers": "|", "gray_requests": "|", "crowds": "| Beside 500 clients |"}
+"""How the table that the README uses begins, by its section."""
 
 NO_FIGURE = "\N{EN DASH}"
 
@@ -32,7 +40,7 @@ def check_benchmarks(root: Path) -> Iterator[str]:
     if not all(is_ratio_of(ratio, find_times(tables, *cell)) for cell, ratio in ratios.items()):
         yield (
             f"The ratios in README.md do not follow from {PAGE}. "
-            f"Run `peers` and `gray` with `--page {PAGE} --headlines README.md` in ARGS."
+            f"Run `peers`, `gray` and `crowds` with `--page {PAGE} --headlines README.md` in ARGS."
         )
 
 
@@ -51,20 +59,19 @@ def parse_table(text: str) -> Table:
 
 def read_tables(page_text: str) -> dict[str, Table]:
     """Return the tables from which the README's ratios follow. A missing one is empty."""
-    return {
-        name: parse_table(page_text.partition(f"<!-- {name}: begin -->")[2].partition("<!--")[0])
-        for name in ("peers", "gray_requests")
-    }
+    tables = {}
+    for name, start in TABLE_STARTS.items():
+        section = page_text.partition(f"<!-- {name}: begin -->")[2].partition("<!--")[0]
+        _, found, rest = section.partition(f"\n{start}")
+        tables[name] = parse_table((found + rest).partition("\n\n")[0])
+    return tables
 
 
 def find_times(tables: dict[str, Table], load: str, store: str) -> tuple[str, str] | None:
     """Return the cells of dynamo and of the store that a ratio compares, if both were measured."""
-    table = tables["peers"]
-    columns = ["dynamo, TLS" if store.endswith(", TLS") else "dynamo", store]
-    if load == STALLED_ROW:
-        table, load = tables["gray_requests"], "GET 4 KiB, 3 nodes"
-        columns = [f"{column}: stalls" for column in columns]
-    ours, theirs = (table.get((load, column), NO_FIGURE) for column in columns)
+    name, row, column = ROW_SOURCES.get(load, ("peers", load, "{}"))
+    stores = ["dynamo, TLS" if store.endswith(", TLS") else "dynamo", store]
+    ours, theirs = (tables[name].get((row, column.format(each)), NO_FIGURE) for each in stores)
     return None if NO_FIGURE in (ours, theirs) else (ours, theirs)
 
 

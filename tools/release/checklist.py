@@ -21,7 +21,7 @@ EARLIER_RELEASES = "docs/reference/earlier-releases.md"
 EXCEPTIONS = "tests/live/differential/exceptions.toml"
 FORMAT_TESTS = "tests/kernel/wire/test_formats.py"
 RELEASES = "tests/support/releases.py"
-FIX_HEADINGS = ("Data-loss and security fixes", "Other fixes")
+OPTIONAL_HEADINGS = ("New", "Data-loss and security fixes", "Other fixes")
 
 
 def find_problems(root: Path, tags: Sequence[str]) -> Iterator[str]:
@@ -66,10 +66,10 @@ def check_changelog(root: Path) -> Iterator[str]:
     title, _, text = section.partition("\n")
     if title != version:
         yield f'CHANGELOG.md still has the heading "{title}". Make it "{version}".'
-    if not text.lstrip().startswith("- "):
-        yield f"In CHANGELOG.md, begin {version} with a list of what is new."
+    if not text.lstrip().startswith("### "):
+        yield f"In CHANGELOG.md, begin {version} with its checklist."
     headings = re.findall(r"^### (.+)", text, re.MULTILINE)
-    expected = ["Checklist", *(heading for heading in FIX_HEADINGS if heading in headings)]
+    expected = ["Checklist", *(heading for heading in OPTIONAL_HEADINGS if heading in headings)]
     if headings != expected:
         yield f"In CHANGELOG.md, {version} has the headings {headings}. Make them {expected}."
 

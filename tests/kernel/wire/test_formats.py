@@ -40,6 +40,7 @@ RELEASED = {
     "protocol 12": NO_LINES,
     "protocol 13": "fdb154f3aceb0c1d",
     "protocol 14": "576446dc9bd9464a",
+    "protocol 15": "97a0f6a0fae00a8c",
 }
 """The hash of each part of the table that a release has. Only a new name for a class or a field may
 change one."""
