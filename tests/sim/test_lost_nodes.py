@@ -3,6 +3,7 @@
 import re
 import shlex
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from random import Random
 
 import pytest
@@ -131,6 +132,40 @@ def test_a_removal_that_waits_for_a_second_dead_node_says_how_to_go_on() -> None
     assert (blocked.exit_code, "`dynamo ring remove n5`" in blocked.stderr) == (EXIT_WARNING, True)
     follow_doctor(cluster, runs_all=True)
     assert_healthy(cluster, survivors)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("n", [1, 2])
+def test_an_earlier_backup_restores_the_files_that_lost_all_replicas(
+    n, tmp_path, monkeypatch
+) -> None:
+    """The cluster is healthy without them, so the next backup lacks them too."""
+    monkeypatch.setenv("DYNAMO_BACKUP_PASSPHRASE", "a passphrase that is long enough")
+    cluster = CommandedCluster(3)
+
+    def require(line: str) -> None:
+        assert cluster.dynamo(line).exit_code == 0, cluster.transcript
+
+    def list_statuses() -> set[int]:
+        gets = (requests.object_request(b"GET", "docs", key, {}, [], b"") for key in KEYS)
+        return {cluster.request(get).status for get in gets}
+
+    assert cluster.request(requests.put_bucket("docs", BucketProperties(n=n))).status == 201
+    for key in KEYS:
+        put = requests.object_request(b"PUT", "docs", key, {}, [], key.encode())
+        assert cluster.request(put).status < 300
+    require(f"backup make {tmp_path}")
+    cluster.run(5)
+    before_loss = datetime.fromtimestamp(cluster.world.hosts["n1"].wall_clock(), UTC)
+    cluster.lose(*last_hosts(3, n))
+    for host in last_hosts(3, n):
+        cluster.rebuild(host)
+    require("wait --timeout 120")
+    require(f"backup make {tmp_path}")
+    require(f"backup restore {tmp_path}")
+    assert list_statuses() == {200, 404}
+    require(f"backup restore {tmp_path} --as-of {before_loss:%Y-%m-%dT%H:%M:%SZ}")
+    assert list_statuses() == {200}
 
 
 def store_coded_file(cluster: CommandedCluster) -> bytes:
