@@ -20,7 +20,7 @@ from dynamo.kernel.coordinator.quorum_options import Defaults, QuorumOptions, re
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.wire.peer_messages import InspectReply
-from tests.kernel.coordinator.test_uploads import stored
+from tests.kernel.coordinator.large_bodies import stored
 from tests.support.cluster import Body, TestCluster, body_of
 
 BIG = body_of(3 * CHUNK_BYTES + 5)

@@ -1,5 +1,4 @@
-"""Large bodies: an upload is stored whole or not at all, and a download takes each chunk from a
-node that has it."""
+"""An upload of a large body is stored whole or not at all."""
 
 import base64
 import hashlib
@@ -10,7 +9,7 @@ from blake3 import blake3
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
-from dynamo.errors import BadRequest, MissingChunks, QuorumNotMet, StorageFull, TooLarge
+from dynamo.errors import BadRequest, QuorumNotMet, StorageFull, TooLarge
 from dynamo.kernel.coordinator.bodies.chunk_fan_out import (
     BACKLOG_MIN,
     BUSY_BYTES,
@@ -18,38 +17,25 @@ from dynamo.kernel.coordinator.bodies.chunk_fan_out import (
     SINGLE_CHUNKS,
     WARM_CHUNKS,
 )
-from dynamo.kernel.coordinator.bodies.downloads import CHUNK_HEDGE_DELAY_S
 from dynamo.kernel.coordinator.bodies.send_window import (
     GROUP_CHUNKS,
 )
 from dynamo.kernel.coordinator.bodies.uploads import (
     CHUNK_BYTES,
     INLINE_MAX,
-    LARGE_CHUNK_FACTOR,
-    StoredBody,
 )
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.replica.transfer import NOTIFY_RETRY_S, deliver_record
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.peer_messages import ChunksDiscard
 from dynamo.rest.digests import with_digest_checks
-from dynamo.runtime.memory_budget import MemoryBudget
+from tests.kernel.coordinator.large_bodies import BIG, LARGE, stored
 from tests.support.cluster import Body, TestCluster, body_of
 from tests.support.disk import sweep_chunks
 
 WINDOW = GROUP_CHUNKS - 1
 """Chunks in flight to a slow replica while the next one is read."""
 LAG_MAX = GROUP_CHUNKS + BACKLOG_MIN
-
-LARGE = bytes(range(256)) * (INLINE_MAX // 64)
-
-
-BIG = body_of(5 * CHUNK_BYTES + 17)
-
-
-def stored(cluster: TestCluster) -> list[int]:
-    """Return the number of chunks on each node."""
-    return [len(node.chunks.stored) for node in cluster.nodes.values()]
 
 
 @pytest.mark.parametrize("announced", [True, False])
@@ -71,35 +57,6 @@ def test_a_body_of_any_size_can_be_read_through_every_node(size: int, announced:
     for name in cluster.names:
         assert cluster.stream(name, "k") == body
     assert stored(cluster) == [0 if size <= INLINE_MAX else -(-size // CHUNK_BYTES)] * 3
-
-
-@pytest.mark.parametrize(
-    ("start", "stop"),
-    [
-        (0, 0),
-        (5, 5),
-        (0, 1),
-        (CHUNK_BYTES - 1, CHUNK_BYTES + 1),
-        (CHUNK_BYTES, 2 * CHUNK_BYTES),
-        (3, len(BIG)),
-        (len(BIG) - 1, len(BIG)),
-        (len(BIG), len(BIG)),
-    ],
-)
-def test_any_range_of_a_body_can_be_read(start: int, stop: int) -> None:
-    cluster = TestCluster(3)
-    cluster.put("n1", "k", BIG)
-    assert part(cluster, "n2", start, stop) == BIG[start:stop]
-
-
-def part(cluster: TestCluster, at: str, start: int, stop: int) -> bytes:
-    async def read() -> bytes:
-        coordinator = cluster.nodes[at].coordinator
-        found = await coordinator.get("b", "k", options=RequestOptions())
-        pieces = coordinator.stream(found, found.record.siblings()[0], start, stop)
-        return b"".join([piece async for piece in pieces])
-
-    return cluster.run(read())
 
 
 def test_chunks_are_sent_to_other_nodes_while_the_body_arrives() -> None:
@@ -466,75 +423,6 @@ def test_replica_that_was_partitioned_when_upload_failed_frees_its_chunks_later(
     assert stored(cluster) == [0, 0, 0]
 
 
-@pytest.mark.parametrize("damage", [None, b"flipped"])
-def test_a_missing_or_corrupt_chunk_is_read_from_another_replica(damage: bytes | None) -> None:
-    """The client notices nothing (invariant I13)."""
-    cluster = TestCluster(3)
-    cluster.put("n1", "k", BIG)
-    cluster.pass_time(2)
-    for name in ("n1", "n2"):
-        kept = cluster.nodes[name].chunks.stored
-        for digest in list(kept)[::2]:
-            if damage is None:
-                del kept[digest]
-            else:
-                kept[digest] = damage
-    assert cluster.stream("n1", "k") == BIG
-
-
-def test_a_chunk_that_is_corrupt_on_all_replicas_ends_the_stream() -> None:
-    """The client gets an error, and never wrong bytes."""
-    cluster = TestCluster(3)
-    cluster.put("n1", "k", BIG)
-    cluster.pass_time(2)
-    for node in cluster.nodes.values():
-        node.chunks.stored[blake3(BIG[CHUNK_BYTES : 2 * CHUNK_BYTES]).digest()] = b"bad"
-    with pytest.raises((QuorumNotMet, MissingChunks)):
-        cluster.stream("n1", "k")
-
-
-@pytest.mark.parametrize("fault", ["down", "hang"])
-def test_a_replica_that_fails_during_a_download_is_replaced(fault: str) -> None:
-    """The entry node has no copy itself."""
-    cluster = TestCluster(5)
-    *owners, outsider, _ = cluster.ranking("k")
-    cluster.put(owners[0], "k", BIG)
-    cluster.pass_time(2)
-
-    async def read() -> bytes:
-        coordinator = cluster.nodes[outsider].coordinator
-        found = await coordinator.get("b", "k", options=RequestOptions())
-        pieces = []
-        async for piece in coordinator.stream(found, found.record.siblings()[0], 0, len(BIG)):
-            pieces.append(piece)
-            setattr(cluster.link(outsider, owners[0]), fault, True)
-        return b"".join(pieces)
-
-    assert cluster.run(read(), seconds=CHUNK_HEDGE_DELAY_S + 1) == BIG
-
-
-def test_a_download_that_is_closed_early_leaves_nothing_running() -> None:
-    """The next chunk was already being fetched."""
-    cluster = TestCluster(5)
-    outsider = cluster.ranking("k")[-1]
-    cluster.put("n1", "k", BIG)
-    cluster.pass_time(2)
-
-    async def read() -> bytes:
-        coordinator = cluster.nodes[outsider].coordinator
-        found = await coordinator.get("b", "k", options=RequestOptions())
-        pieces: Any = coordinator.stream(found, found.record.siblings()[0], 0, len(BIG))
-        first: bytes = await anext(pieces)
-        await pieces.aclose()
-        return first
-
-    assert BIG.startswith(cluster.run(read()))
-    asked = len(cluster.sent)
-    cluster.pass_time(20)
-    assert len(cluster.sent) == asked
-    assert cluster.schedule.pending_names(cluster.nodes["n1"].reactor) == []
-
-
 def test_stalled_uploads_do_not_delay_others() -> None:
     """While a node waits for a client, it holds no memory that other requests need."""
     cluster = TestCluster(3)
@@ -558,36 +446,6 @@ def test_stalled_uploads_do_not_delay_others() -> None:
     assert cluster.clock.seconds() - before < 1
     for waiting in uploads:
         waiting.cancel()
-
-
-@pytest.mark.parametrize("at", ["owner", "outsider"])
-def test_stalled_downloads_do_not_delay_others(at: str) -> None:
-    """Their chunks are dropped when others need the memory, and fetched again later."""
-    cluster = TestCluster(5)
-    name = cluster.ranking("k")[-1 if at == "outsider" else 0]
-    cluster.put("n1", "k", BIG)
-    cluster.pass_time(2)
-    coordinator = cluster.nodes[name].coordinator
-    coordinator.bodies.budget = budget = MemoryBudget(cluster.clock, 8 * CHUNK_BYTES)
-    streams: list[Any] = []
-
-    async def begin() -> bytes:
-        found = await coordinator.get("b", "k", options=RequestOptions())
-        streams.append(coordinator.stream(found, found.record.siblings()[0], 0, len(BIG)))
-        return await anext(streams[-1])
-
-    async def rest(stream: Any) -> bytes:
-        return b"".join([piece async for piece in stream])
-
-    first = [cluster.run(begin()) for _ in range(50)]
-    assert budget.used <= budget.limit
-    before = cluster.clock.seconds()
-    assert cluster.stream(name, "k") == BIG
-    assert cluster.clock.seconds() - before < 1
-    assert first[0] + cluster.run(rest(streams[0])) == BIG
-    for stream in streams[1:]:
-        cluster.run(stream.aclose())
-    assert budget.used == 0
 
 
 def test_chunks_in_flight_to_slow_nodes_count_in_the_memory_budget() -> None:
@@ -682,92 +540,6 @@ def test_a_long_upload_succeeds_although_the_other_replicas_were_restarted(size:
         cluster.run(sweep_chunks(cluster.nodes[name].records))
     assert len(cluster.wait(uploading, 100).replicas) >= 2
     assert cluster.stream(others[0], "k") == BIG
-
-
-def test_a_suspect_replica_is_asked_for_a_chunk_if_no_other_has_it() -> None:
-    cluster = TestCluster(5)
-    ranking = cluster.ranking("k")
-    cluster.put(ranking[0], "k", LARGE)
-    cluster.pass_time(1)
-    reader, *others = ranking[3], *ranking[:2]
-    found = cluster.get(reader, "k", r=3)
-    cluster.told(reader, ranking[2], "suspect")
-    pieces = cluster.nodes[reader].coordinator.stream(
-        found, found.record.siblings()[0], 0, len(LARGE)
-    )
-    for name in others:
-        cluster.cut(name)
-
-    async def whole() -> bytes:
-        return b"".join([piece async for piece in pieces])
-
-    assert cluster.run(whole()) == LARGE
-
-
-def stored_body(cluster: TestCluster, key: str) -> StoredBody:
-    """Return the content of a file as the body of a copy."""
-    found = cluster.get("n1", key)
-    version = found.record.siblings()[0]
-    return StoredBody(
-        size=version.size,
-        etag=version.etag,
-        chunk_size=version.chunk_size,
-        chunks=version.chunks,
-        holders=found.replicas,
-    )
-
-
-def begin_copy(body: bytes) -> tuple[TestCluster, str, Deferred[Any]]:
-    """Begin to copy the file "source" to other owners, which takes about 15 seconds. Return the
-    name of the copy, too."""
-    cluster = TestCluster(6)
-    owners = {*cluster.ranking("source")[:3]}
-    names = [f"copy{i}" for i in range(1000)]
-    target = next(name for name in names if owners.isdisjoint(cluster.ranking(name)[:3]))
-    cluster.put("n1", "source", body)
-    cluster.pass_time(2)
-    for here in cluster.names:
-        for there in {*cluster.names} - {here}:
-            cluster.link(here, there).chunk_delay = 0.25 * LARGE_CHUNK_FACTOR
-    source = stored_body(cluster, "source")
-    copied = cluster.begin(cluster.put_later("n1", target, upload={"body": source}))
-    cluster.pass_time(3)
-    return cluster, target, copied
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("is_deleted", [False, True])
-def test_a_copy_to_other_owners_may_take_longer_than_other_requests(is_deleted: bool) -> None:
-    """It only has to make progress. It also succeeds if its source is deleted meanwhile."""
-    body = body_of(60 * CHUNK_BYTES)
-    cluster, target, copied = begin_copy(body)
-    began = cluster.clock.seconds()
-    if is_deleted:
-        cluster.delete("n2", "source")
-    cluster.wait(copied)
-    assert cluster.clock.seconds() - began > cluster.defaults.timeout
-    assert cluster.stream("n2", target) == body
-
-
-@pytest.mark.long
-def test_copy_is_cancelled_when_its_client_disconnects() -> None:
-    cluster, target, copied = begin_copy(body_of(60 * CHUNK_BYTES))
-    copied.addErrback(lambda _: None).cancel()
-    cluster.pass_time(2)
-    assert all(not cluster.nodes[name].chunks.stored for name in cluster.ranking(target)[:3])
-
-
-def test_a_copy_fails_in_time_if_its_targets_hang() -> None:
-    cluster = TestCluster(3)
-    cluster.put("n1", "source", body_of(3 * CHUNK_BYTES))
-    cluster.pass_time(2)
-    source = stored_body(cluster, "source")
-    for name in ("n2", "n3"):
-        cluster.link("n1", name).hang = True
-    began = cluster.clock.seconds()
-    with pytest.raises(QuorumNotMet):
-        cluster.put("n1", "copy", upload={"body": source})
-    assert cluster.clock.seconds() - began < 2 * cluster.defaults.timeout + 1
 
 
 @pytest.mark.parametrize(("body", "requests"), [(LARGE, 0), (BIG, 1)], ids=["short", "long"])
