@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from dynamo.features.compaction.task import StoreCompactor
-from tests.sim.test_excuses import ManualRun
+from tests.sim.manual_run import ManualRun
 from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]

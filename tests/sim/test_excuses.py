@@ -1,6 +1,5 @@
 """An excuse needs its cause to have happened. The same symptom without it is a violation."""
 
-from collections.abc import Callable, Iterator
 from contextlib import nullcontext, suppress
 from random import Random
 from unittest.mock import AsyncMock, Mock
@@ -17,133 +16,25 @@ from dynamo.kernel.ring.recovery import PartitionPullTracker
 from dynamo.kernel.storage.records import purged_versions, row_keys
 from dynamo.ops.problems.api import DetailedProblemJson
 from dynamo.ops.problems.rules.snapshot import Subject
-from dynamo.sim.clients.http_client import request_bytes
 from dynamo.sim.combined import overwrites, remedies, sizes, tolerance_check
 from dynamo.sim.combined.advice import Advice
 from dynamo.sim.combined.durability import REPLICATION_S
-from dynamo.sim.combined.ledger import WRITE_META, ClientFile, Excuse, Write
+from dynamo.sim.combined.ledger import Excuse
 from dynamo.sim.combined.loss_reports import list_corrupt_deletes
-from dynamo.sim.combined.plan import CHUNK_BYTES, DAY_S
-from dynamo.sim.combined.run import CombinedRun, make_settings
+from dynamo.sim.combined.plan import DAY_S
 from dynamo.sim.oracle.erasure_coding import ErasureCodingChecker
 from dynamo.sim.run import run
-from dynamo.sim.world.plan import PlannedBucket, PlannedFault
-from dynamo.sim.world.tally import InvariantTally
-from dynamo.sim.world.world import World
-from dynamo.text.xml_tree import parse_xml_tree
+from dynamo.sim.world.plan import PlannedFault
 from tests.mutants.first_violation import Found, stopping_at_the_first
 from tests.mutants.of_mistakes import CODED, SCRIPTS
-from tests.mutants.operator_scripts import PLAIN, make_script
+from tests.mutants.operator_scripts import PLAIN
 from tests.mutants.patch import Edit, Mutant, applied
+from tests.sim.manual_run import ManualRun
 from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]
 
 LOCKED = attrs.evolve(PLAIN, is_versioned=True, has_locks=True)
-PARTS_STAY = Mutant(
-    "parts-stay",
-    "The completion of an upload deletes none of its parts.",
-    ("I31",),
-    (Edit("dynamo.features.s3.multipart.stored_parts:delete_parts", "delete, keys", "delete, ()"),),
-)
-
-
-class ManualRun(CombinedRun):
-    """A combined run without a workload, whose steps the test takes."""
-
-    def __init__(self, hosts: int, bucket: PlannedBucket = PLAIN, *features: str) -> None:
-        plan = attrs.evolve(make_script(hosts, bucket, (0, "kill", "")), features=features)
-        self.world = World(
-            plan.seed, hosts, settings=make_settings(plan), chunk_bytes=plan.chunk_bytes
-        )
-        super().__init__(plan, self.world, InvariantTally())
-        self.cluster = self._cluster
-        self.client = self._client
-        self.mover = self._mover
-        self.deleter = self._deleter
-        self.checks = self._checks
-        self.ledger = self._ledger
-        self.drive = self.cluster.drives["n1"]
-        self.cluster.start()
-        self.checks.start()
-        assert self._prepare()
-        self.world.run_for(2)
-
-    def take_step(self, kind: str, seconds: float = 0, amount: float = 0, hosts=("n1",)) -> None:
-        assert self.runners[kind].run_step(PlannedFault(0, kind, hosts, seconds, amount))
-
-    def delete(self, write: Write) -> None:
-        self.world.schedule.wait(self._client.delete(write))
-        assert write.state == "removed"
-        self.world.run_for(10)
-
-    def upload_on_trial(self) -> Write:
-        """Write through n1, as if the file had also been sent to a machine that never merges."""
-        self.cluster.drives["trial"] = self.cluster.make_drive(self.world.hosts["n1"])
-        file = self.ledger.add_file(PLAIN, "trial/")
-        file.trial_hosts.add("trial")
-        self.world.schedule.wait(self._client.upload("n1", file))
-        return file.writes[0]
-
-    def list_large_writes(self) -> Iterator[Write]:
-        contents = self.checks.inspector.contents_by_write
-        return (write for write in self.ledger.writes("stored") if contents[write.number])
-
-    def start_upload(self, host: str, file: ClientFile) -> None:
-        self.world.schedule.spawn(self._client.upload(host, file))
-
-    def corrupt_version(self, *, is_fault: bool = True) -> Write:
-        """Corrupt the record that n1 has of a file's only version."""
-        write = next(w for w in self.ledger.writes("stored") if w.file.writes == [w])
-        key = write.file.key.encode() + b"\0#"
-        with self.cluster.destroying(["n1"]) if is_fault else nullcontext():
-            assert self.drive.flip_record_bit(Random(1), lambda table, row, value: key in row)
-        return write
-
-    def scrub(self, seconds: float = 30) -> None:
-        self.cluster.request("n1", "POST", "/v1/background/scrub/hurry")
-        self.world.run_for(seconds)
-
-    def leak_chunk(self, write: Write) -> Excuse | None:
-        """Put a chunk of a deleted write back on the drive, and return its excuse."""
-        digest = self.checks.inspector.contents_by_write[write.number][0]
-        chunks = self.world.node("n1").kernel.storage.records.chunks
-        self.world.schedule.wait(chunks.write(digest, write.body[: self._plan.chunk_bytes]))
-        self._final_check.gone_writes = [write]
-        return dict(self._final_check.find_leftovers())[write]
-
-    def check_space(self, write: Write) -> None:
-        self._final_check.gone_writes = [write]
-        self._final_check.check_space(self._operator)
-
-    def await_health(self) -> bool:
-        return self._operator.await_health()
-
-    def check_files(self) -> None:
-        self._final_check.run()
-
-    def restore_set_aside(self) -> list[Write]:
-        return self._operator.restore_set_aside()
-
-    def check_restored(self, write: Write) -> None:
-        self._final_check.check_restored([write])
-
-    def awaits_freeing(self, write: Write) -> bool:
-        """Return True if the operator would wait for n1 to free the chunks of a deleted write."""
-        self.drive.bytes_max = 1
-        description = self._operator.describe_unfreed()
-        self.drive.bytes_max = None
-        return str(write) in description
-
-    def count_skips(self, invariant: str) -> dict[str, int]:
-        return {why: n for (name, why), n in self._tally.skipped.items() if name == invariant}
-
-    def check_report(self, *earlier_steps: str) -> None:
-        self._step_counts.update(earlier_steps)
-        self._check_report()
-
-    def list_violations(self) -> list[str]:
-        return [violation.invariant for violation in self._tally.violations]
 
 
 def make_problem(code: str, about: str, *subjects: Subject) -> DetailedProblemJson:
@@ -517,203 +408,3 @@ def test_only_a_fault_of_the_clocks_excuses_an_early_purge(monkeypatch, has_faul
     assert not manual.checks.read_drives()[0].writes
     assert set(manual.list_violations()) == (set() if has_fault else {"I26"})
     assert manual.checks.excused["wrong clock"] == has_fault
-
-
-@pytest.mark.parametrize("has_restore", [False, True])
-def test_only_a_restore_excuses_a_deleted_file_of_a_purged_bucket(has_restore):
-    manual = ManualRun(1, attrs.evolve(PLAIN, name="deletable"))
-    write = next(manual.ledger.writes("stored"))
-    snapshot = manual.drive.snapshot_live()
-    manual.take_step("snapshot")
-    manual.world.schedule.wait(manual.client.delete(write))
-    manual.take_step("delete_bucket")
-    manual.take_step("purge")
-    manual.world.run_for(10)
-    assert not manual.checks.inspector.has_removal(write.number, manual.checks.read_drives())
-    if has_restore:
-        manual.take_step("restore")
-    else:
-        manual.cluster.kill("n1")
-        manual.drive.roll_back(snapshot)  # The oracle knows of no fault.
-    manual.world.run_for(15)
-    manual.check_files()
-    assert manual.checks.excused["delete lost"] == has_restore
-    assert bool(manual.list_violations()) != has_restore
-
-
-@pytest.mark.parametrize("is_stored", [False, True])
-def test_a_restored_version_must_be_served_even_if_it_was_never_acknowledged(is_stored):
-    manual = ManualRun(1, attrs.evolve(PLAIN, is_versioned=True))
-    write = next(write for write in manual.ledger.writes("stored") if not write.file.has_marker)
-    if not is_stored:
-        assert manual.world.schedule.wait(manual.client.erase("n1", write))
-    write.state, write.version_id = "uncertain", ""
-    manual.check_restored(write)
-    assert manual.list_violations() == ([] if is_stored else ["I1"])
-
-
-def upload_part(manual: ManualRun) -> tuple[Write, Callable[[], object]]:
-    """Begin an upload through n1. Return its write, and a function that completes it."""
-    body = Random(1).randbytes(2 * CHUNK_BYTES)
-    write = manual.ledger.add_write(manual.ledger.add_file(PLAIN), body)
-
-    def send(method, query, body=b"", headers=()):
-        request = request_bytes(method, f"/{write.file}?{query}".encode(), headers, body)
-        response = manual.world.schedule.wait(manual.cluster.send("n1", request))
-        assert response.status == 200
-        return response
-
-    meta = (f"x-amz-meta-{WRITE_META}".encode(), b"%d" % write.number)
-    upload_id = parse_xml_tree(send(b"POST", "uploads", headers=[meta]).body).findtext("UploadId")
-    etag = send(b"PUT", f"uploadId={upload_id}&partNumber=1", body).etag
-    part = f"<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
-    completion = f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>"
-    return write, lambda: send(b"POST", f"uploadId={upload_id}", completion.encode())
-
-
-@pytest.mark.parametrize("is_deleted", [False, True])
-def test_only_the_loss_of_its_tombstones_excuses_a_part_on_a_node_that_was_down(is_deleted):
-    manual = ManualRun(3)
-    _, complete = upload_part(manual)
-    manual.world.run_for(1)
-    manual.cluster.powered_off.add("n3")
-    manual.cluster.kill("n3")
-    with nullcontext() if is_deleted else applied(PARTS_STAY):
-        complete()
-        manual.world.run_for(2)
-    manual.checks.read_drives()
-    for host in ("n1", "n2"):
-        manual.cluster.powered_off.add(host)
-        manual.cluster.kill(host)
-    for host in ("n1", "n2"):
-        with manual.cluster.destroying([host]):
-            manual.cluster.drives[host].wipe()
-    assert bool(manual.checks.revived_part_chunks) == is_deleted
-
-
-@pytest.mark.parametrize("has_restore", [False, True])
-def test_only_a_restore_excuses_the_parts_of_a_completed_upload(has_restore):
-    """The product deletes no part here, so the parts outlast their upload in both cases."""
-    manual = ManualRun(1)
-    write, complete = upload_part(manual)
-    with applied(PARTS_STAY):
-        complete()
-        manual.world.run_for(2)
-    if has_restore:
-        manual.take_step("snapshot")
-        manual.take_step("restore")
-        manual.world.run_for(15)
-    manual.delete(write)
-    manual.check_space(write)
-    assert manual.list_violations() == ([] if has_restore else ["I31"])
-    assert manual.checks.excused["restored parts"] == has_restore
-
-
-def test_nothing_excuses_a_single_write_that_an_evicted_node_sets_aside():
-    """Known fault: without hints or a journal, the write looks like one that was deleted."""
-    manual = ManualRun(4, attrs.evolve(PLAIN, w=1), "eviction")
-    cluster = manual.cluster
-    first_writes = list(manual.ledger.writes("stored"))
-    manual.take_step("partition", 5)
-    uploads = [manual.ledger.add_file(manual.ledger.buckets[0]) for _ in range(4)]
-    for file in uploads:
-        manual.start_upload("n1", file)
-    manual.world.run_for(0.6)
-    manual.take_step("kill")  # The node has not noticed the partition yet, and has no hints.
-    assert manual.world.run_until(lambda: cluster.layout.list_fully_evicted(), 1, 60)
-    with sizes.using_sizes({sizes.JOURNAL: 1}):
-        for write in first_writes[:2]:
-            manual.delete(write)
-    cluster.powered_off.clear()
-    manual.world.run_for(20)
-    manual.check_files()
-    (drive,) = manual.checks.inspector.intact_contents({"n1": manual.drive})
-    writes = [write for write in manual.ledger.writes("stored") if write.number in drive.set_aside]
-    writes = [write for write in writes if write.file in uploads]
-    assert writes
-    assert manual.list_violations() == ["I1"] * len(writes)
-
-    problems = cluster.get_json("n1", "/v1/problems")["problems"]
-    (problem,) = (problem for problem in problems if problem["code"] == "files_set_aside")
-    assert any(remedy["command"].startswith("dynamo aside restore") for remedy in problem["do"])
-    assert set(writes) <= set(manual.restore_set_aside())
-    for write in writes:
-        path = f"/v1/buckets/plain/objects/{write.file.key}?r=3"
-        response = cluster.send("n2", request_bytes(b"GET", path.encode(), []))
-        assert manual.world.schedule.wait(response).body == write.body
-
-
-def test_nothing_excuses_a_write_that_only_a_node_has_which_restored_ones_evict():
-    """Known fault: the restored nodes count as witnesses, although they have lost the write."""
-    manual = ManualRun(4, PLAIN, "eviction")
-    cluster = manual.cluster
-    restored_hosts = ("n2", "n3", "n4")
-    first_writes = list(manual.ledger.writes("stored"))
-    manual.take_step("snapshot", hosts=restored_hosts)
-    for _ in range(4):
-        manual.start_upload("n1", manual.ledger.add_file(PLAIN))
-    manual.world.run_for(2)
-    cluster.powered_off.add("n1")
-    cluster.kill("n1")
-    manual.take_step("restore", hosts=restored_hosts)
-    assert manual.world.run_until(lambda: cluster.layout.list_fully_evicted(), 1, 60)
-    with sizes.using_sizes({sizes.JOURNAL: 1}):
-        for write in first_writes[:2]:
-            manual.delete(write)
-    cluster.powered_off.clear()
-    manual.world.run_for(20)
-    manual.check_files()
-    (drive,) = manual.checks.inspector.intact_contents({"n1": manual.drive})
-    writes = [write for write in manual.ledger.writes("stored") if write.number in drive.set_aside]
-    assert writes
-    assert manual.list_violations() == ["I1"] * len(writes)
-    assert set(writes) <= set(manual.restore_set_aside())
-
-
-@pytest.mark.parametrize("error_s", [0, -3600])
-def test_nothing_excuses_a_setting_that_loses_to_an_earlier_one_after_a_restore(error_s):
-    """Known fault: restored nodes with slow clocks date a change before one that they have lost."""
-    manual = ManualRun(3)
-    cluster = manual.cluster
-    restored_hosts = ("n2", "n3")
-    manual.take_step("snapshot", hosts=restored_hosts)
-    manual.world.run_for(5)
-    assert manual.runners["set_cors"].run_step(PlannedFault(1, "set_cors", ("n1",), 0, 0))
-    manual.world.run_for(1)
-    cluster.powered_off.add("n1")
-    cluster.kill("n1")
-    if error_s:
-        manual.take_step("clock_jump", 30, error_s, restored_hosts)
-    manual.take_step("restore", hosts=restored_hosts)
-    manual.world.run_for(5)
-    assert manual.runners["set_cors"].run_step(PlannedFault(2, "set_cors", ("n2",), 0, 0))
-    cluster.powered_off.clear()
-    manual.world.run_for(40)
-    manual.check_files()
-    assert manual.list_violations() == (["I29"] if error_s else [])
-
-
-@pytest.mark.parametrize("w", [1, 2])
-def test_nothing_excuses_a_part_that_the_delete_of_a_completion_misses(w):
-    """Known fault: with R + W <= N and siblings, a delete may not read the replica of a part."""
-    manual = ManualRun(3, attrs.evolve(PLAIN, w=w, has_siblings=True))
-    cluster = manual.cluster
-    write, complete = upload_part(manual)
-    manual.world.run_for(1)
-    uploads = parse_xml_tree(cluster.request("n1", "GET", "/plain?uploads").body)
-    path = f"/{write.file}?uploadId={uploads.findtext('Upload/UploadId')}&partNumber=1"
-    full_drives = [cluster.drives[host] for host in ("n1", "n2")[w - 1 :]]
-    for drive in full_drives:
-        drive.full = True
-    request = request_bytes(b"PUT", path.encode(), [], write.body)
-    assert manual.world.schedule.wait(cluster.send("n3", request)).status == 200
-    cluster.powered_off.add("n3")
-    cluster.kill("n3")
-    for drive in full_drives:
-        drive.full = False
-    complete()
-    cluster.powered_off.clear()
-    manual.world.run_for(15)
-    manual.delete(write)
-    manual.check_space(write)
-    assert manual.list_violations() == (["I31"] if w == 1 else [])

@@ -5,7 +5,7 @@ import pytest
 
 from dynamo.sim.combined.ledger import SettingChange
 from tests.mutants.operator_scripts import PLAIN
-from tests.sim.test_excuses import ManualRun
+from tests.sim.manual_run import ManualRun
 from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]

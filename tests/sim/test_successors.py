@@ -9,7 +9,7 @@ from dynamo.sim.combined.durability import CONFIRMATION_S
 from dynamo.sim.combined.ledger import Excuse, Write
 from dynamo.sim.combined.plan import CHUNK_BYTES
 from tests.mutants.of_mistakes import CODED
-from tests.sim.test_excuses import ManualRun
+from tests.sim.manual_run import ManualRun
 from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]
