@@ -115,6 +115,8 @@ def test_one_of_several_versions_can_replace_all(store: ScriptedNode) -> None:
         (["cat", "dir", "photos/x"], "Add -r"),
         (["cat", "cat", "photos/x"], "write photos/x/ with a slash"),
         (["-r", "photos/dir", "photos/dir/copy"], "the copy would never end"),
+        (["-r", "photos/dir", "photos/dir"], "photos/dir/ cannot be copied onto itself"),
+        (["-r", "photos/dir/.", "photos/dir/"], "photos/dir/ cannot be copied onto itself"),
         (["/cat", "/photos"], "Both paths"),
     ],
 )

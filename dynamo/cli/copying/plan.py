@@ -132,8 +132,16 @@ class Plan:
             if isinstance(path, str) or isinstance(root, str):
                 continue
             if self.verb == "copy":
+                if path.is_folder and path == root:
+                    _refuse(
+                        f"{path} cannot be copied onto itself. Name another target, or copy each "
+                        "file onto itself to change its type or Cache-Control."
+                    )
                 if path.is_folder and path.covers(root):
-                    _refuse(f"{root} is in {path}, so the copy would never end.")
+                    _refuse(
+                        f"{root} is in {path}, so the copy would never end. Copy the folder to a "
+                        "name outside it first, and move it from there to the target."
+                    )
             elif path.covers(root):
                 relation = "onto" if path == root else "into"
                 _refuse(f"{path} cannot be moved {relation} itself. Nothing was changed.")
