@@ -100,8 +100,9 @@ class CompactionProblems:
         remedies = []
         if setback.cause is Cause.CORRUPTION:
             text = (
-                "Repair the corrupt rows. Restore or delete the files that remain damaged. If none "
-                f"is listed, create the file {self._store_dir / 'suspect'} and restart the node."
+                "Repair the corrupt rows. Restore the files that remain damaged, or delete them if "
+                "no object lock forbids it. If none is listed, create the file "
+                f"{self._store_dir / 'suspect'} and restart the node."
             )
             remedies.append(Remedy(text, "dynamo scrub"))
         elif (

@@ -43,8 +43,9 @@ PROGRESS_INTERVAL_S = 10.0
 """Seconds between progress lines if the output is not a terminal."""
 
 _ADVICE = {
-    "lost": "Lost files: run `dynamo disk salvage` on a removed disk, restore them with "
-    "`dynamo backup restore`, upload them again, or delete them.",
+    "lost": "Lost files: run `dynamo disk salvage` on a removed disk, or restore them with "
+    "`dynamo backup restore`. `dynamo doctor` says whether and how you can upload them again or "
+    "delete them, which depends on versioning and object lock.",
     "unavailable": "Unavailable files may be intact. Bring back the nodes and disks that are "
     "down, fix the read errors, and scrub again.",
     "degraded": "Degraded files can be read, and their repair continues. `dynamo doctor` shows "

@@ -200,7 +200,7 @@ class PartitionPull(PartitionSync):
         await merge_with_lost_chunks(self.context.records, merging, lost_chunks)
         log.error(
             "The file {name} is damaged: no member has {count} of its chunks. It stays listed. "
-            "Restore it from a backup, store it again or delete it.",
+            "Restore it from a backup, store it again, or delete it if no object lock forbids it.",
             name=describe_file(self.context, record_id),
             count=len(lost_chunks),
         )

@@ -267,7 +267,10 @@ class HintedHandoff(Task):
                 row
             ):
                 return
-            reason = "No node has all its chunks. Restore it from a backup, or delete it."
+            reason = (
+                "No node has all its chunks. Restore it from a backup, or delete it if no object "
+                "lock forbids it."
+            )
         elif isinstance(error, ChunkUnavailable | Corrupt):
             if not self._track_missing_chunks(row):
                 return

@@ -112,6 +112,8 @@ def test_no_command_calls_lost_files_healthy(store):
     store.encode()
     store.rot("n2", "n3")
     assert store.scrub("--bucket", BUCKET) == (11, dict.fromkeys(KEYS, "lost"))
+    last_line = store.dynamo("scrub", "--bucket", BUCKET).stdout.splitlines()[-1]
+    assert "`dynamo doctor` says whether and how" in last_line, "only it knows of object lock"
     where = store.dynamo("where", f"{BUCKET}/film0")
     assert (where.exit_code, where.stdout.count("damaged")) == (11, 2)
     assert "cannot be read" in " ".join(where.stdout.split())
