@@ -63,3 +63,13 @@ def test_status_reports_a_node_that_cannot_list_its_problems(
     status = cluster.dynamo("status")
     assert status.exit_code == 10
     assert f"n{failing_call + 1} failed to list its problems" in status.stdout.splitlines()[0]
+
+
+def test_a_strict_write_with_one_replica_says_that_it_needs_a_majority() -> None:
+    cluster = CommandedCluster(3)
+    assert cluster.dynamo("bucket make docs --s3").exit_code == 0
+    cluster.lose("n2", "n3")
+    response = cluster.request(requests.object_request(b"PUT", "docs", "a", {"w": "1"}, [], b"x"))
+    assert response.status == 503
+    assert b"The write needs 2 replicas, but only 1 answered" in response.body
+    assert b"a strict quorum needs a majority even with w=1" in response.body

@@ -30,8 +30,9 @@ class TimestampQuery:
         quorum: QuorumOptions,
     ) -> None:
         self.issuer = issuer
-        self._is_strict = quorum.strict
-        self._needed = majority(len(owners)) - (issuer in owners)
+        self._quorum = quorum
+        self._majority = majority(len(owners))
+        self._needed = self._majority - (issuer in owners)
         # Break ties in name order after `issuer`, to spread the load.
         names = sorted(set(owners) - {issuer}, key=lambda name: (name < issuer, name))
         names = replication.selector.rank(names)
@@ -56,9 +57,11 @@ class TimestampQuery:
         """
         await self._finished
         replies = self._request.responses
-        if self._is_strict and len(replies) < self._needed:
+        if self._quorum.strict and (missing := self._needed - len(replies)) > 0:
             reason = str(self._request.error or "no answer")
-            raise QuorumNotMet("write", len(replies), self._needed, reason)
+            if self._quorum.w < self._majority:
+                reason += f"; a strict quorum needs a majority even with w={self._quorum.w}"
+            raise QuorumNotMet("write", self._majority - missing, self._majority, reason)
         stamp = 0
         knows_write = False
         dating = NEW_FILE
