@@ -1,7 +1,8 @@
 """Keeps a node from silently starting empty beside its own data.
 
 The default data directory is `data/NAME`, and the default name is the host's. After a change of
-either name, a node without seeds would create a new store beside its old one.
+either name, or of the directory's, a node without seeds would create a new store beside its old
+one.
 """
 
 from contextlib import suppress
@@ -11,6 +12,7 @@ from msgspec.structs import replace
 
 from dynamo.config.first_start import has_store, is_data_dir_unused, other_seeds
 from dynamo.config.schema import Config, ConfigError
+from dynamo.kernel.storage.disk.label import read_label
 from dynamo.text.phrases import format_names
 
 
@@ -26,15 +28,10 @@ def check_default_directory(config: Config, *, is_named_by_host: bool) -> Config
     if not (stores := _list_neighbor_stores(node.data_dir)):
         return config
     finding = (
-        f"{node.name} has no store in {node.data_dir}, but another node name has one in "
+        f"{node.name} has no store in {node.data_dir}, but there is one in "
         f"{format_names(map(str, stores))}"
     )
-    old_name = stores[0].name if len(stores) == 1 else "the name of that directory"
-    advice = (
-        f"To serve those files, set node.name to {old_name}, and cluster.name to what it was. If "
-        "`dynamo init` created that store, delete this configuration instead, and run that command "
-        "with the old name in --name"
-    )
+    advice = _advise_on_serving(stores)
     if is_named_by_host:
         raise ConfigError(
             "node.name",
@@ -43,6 +40,21 @@ def check_default_directory(config: Config, *, is_named_by_host: bool) -> Config
         )
     warning = f"{finding}. {node.name} starts empty. {advice}."
     return replace(config, doubts=(*config.doubts, warning))
+
+
+def _advise_on_serving(stores: list[Path]) -> str:
+    """Return how to use a store. If its directory was renamed, the node's name does not find it."""
+    owners = [label.node if (label := read_label(store)) else store.name for store in stores]
+    settings = f"node.name to {owners[0] if len(stores) == 1 else 'the name of its node'}"
+    options = "the old name in --name"
+    if owners != [store.name for store in stores]:
+        settings = f"node.data_dir to that directory, {settings}"
+        options += ", and with --set node.data_dir=DIRECTORY"
+    return (
+        f"To serve those files, set {settings}, and cluster.name to what it was. If `dynamo init` "
+        f"created that store, delete this configuration instead, and run that command with "
+        f"{options}"
+    )
 
 
 def _list_neighbor_stores(data_dir: Path) -> list[Path]:

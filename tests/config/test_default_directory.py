@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.config import ConfigError, load
+from dynamo.kernel.storage.disk.label import ChunkDirectoryLabel, write_label
 
 LISTEN = "listen: {api: 127.0.0.1:8001, cluster: 127.0.0.1:7001}\n"
 
@@ -62,3 +63,11 @@ def test_a_node_with_its_own_store_ignores_its_neighbors(load_on, tmp_path: Path
 def test_a_directory_without_a_store_is_no_neighbor(load_on, tmp_path: Path):
     (tmp_path / "data/oldbox/store").rmdir()
     assert load_on("newbox").doubts == ()
+
+
+@pytest.mark.parametrize("host", ["box", "newbox"])
+def test_a_renamed_directory_does_not_name_its_node(load_on, tmp_path: Path, host):
+    (tmp_path / "data/oldbox/chunks").mkdir()
+    write_label(tmp_path / "data/oldbox", ChunkDirectoryLabel("box", "store", "run", 1), b"")
+    with pytest.raises(ConfigError, match=r"node\.data_dir to that directory, node\.name to box,"):
+        load_on(host)
