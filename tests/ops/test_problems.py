@@ -52,6 +52,13 @@ def test_a_healthy_cluster_has_no_problems() -> None:
     assert on_disk(full_in_s=8 * 86400.0) == []
 
 
+@pytest.mark.parametrize("shortage", [{"full": True}, {"limit": "The file is at its limit."}])
+@pytest.mark.parametrize("failure", [{}, {"faults": ("It was deleted.",)}, {"silent_s": 60.0}])
+def test_a_full_disk_is_said_to_serve_deletes_unless_it_fails(shortage, failure) -> None:
+    (problem,) = (p for p in on_disk(**shortage, **failure) if p.code == "disk_full")
+    assert ("still serves reads and deletes" in problem.means) == (not failure)
+
+
 CASES: list[tuple[list[Problem], str, str, bool, str]] = [
     (
         on_disk(faults=("It burns.",)),

@@ -107,8 +107,11 @@ def _space_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     inode_note = ""
     if disk.lacks_inodes:
         inode_note = f" {disk.inodes_free:,} of its {disk.inodes:,} inodes are free."
+    is_failing = bool(disk.faults or disk.silent_s)  # That problem says what still works.
     if disk.limit:
-        impact = f"{disk.limit} {node} cannot store new files. It still serves reads and deletes."
+        impact = f"{disk.limit} {node} cannot store new files."
+        if not is_failing:
+            impact += " It still serves reads and deletes."
         limit_remedy = Remedy(
             "Raise that limit, and restart: `ulimit -f` or `LimitFSIZE` for the file size, and "
             "`ulimit -v` or `LimitAS` for the address space. If neither is set, add a disk, which "
@@ -127,11 +130,13 @@ def _space_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
         if disk.full or disk.is_reserve_low:
             yield _spare_directory_problem(disk, node)
     elif disk.full:
-        impact = (
-            f"{node} cannot store new files{' on it' * disk.is_listed}. It still serves reads and "
-            f"deletes, because it reserves the last {format_size(disk.reserve)} of free space for "
-            f"that.{usage}"
-        )
+        impact = f"{node} cannot store new files{' on it' * disk.is_listed}."
+        if not is_failing:
+            impact += (
+                " It still serves reads and deletes, because it reserves the last "
+                f"{format_size(disk.reserve)} of free space for that."
+            )
+        impact += usage
         message = f"{_describe_disk(disk, node)} is full.{inode_note}"
         yield Problem("disk_full", "bad", node, message, impact, remedies, stops=True)
     elif message := _low_space_warning(disk, node):
@@ -197,7 +202,7 @@ def _damage_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
             impact = "They are repaired from intact replicas on other nodes, if there are any."
             scrub_remedy = Remedy(
                 "If it persists while all nodes are up, list these files. Restore those that "
-                "cannot be read from a backup, or delete them if you do not need them.",
+                "cannot be read from a backup, or delete them if no object lock forbids it.",
                 "dynamo scrub",
             )
             yield Problem(
