@@ -533,6 +533,28 @@ def test_the_critical_alert_names_the_node_of_a_failed_disk(tmp_path: Path) -> N
 
 
 @pytest.mark.long
+def test_a_bucket_at_its_quota_raises_no_critical_alert(tmp_path: Path) -> None:
+    series = [
+        {
+            "series": f'dynamo_requests_total{{cluster="{name}",route="none",status="{status}"}}',
+            "values": "0+60x15",
+        }
+        for name, status in (("quota", 507), ("down", 503))
+    ]
+    alert = {
+        "exp_labels": {"severity": "critical", "cluster": "down"},
+        "exp_annotations": {
+            "summary": "100% of the requests fail.",
+            "description": "Run `dynamo doctor`.",
+        },
+    }
+    check = {"eval_time": "12m", "alertname": "DynamoRequestsFail", "exp_alerts": [alert]}
+    test = {"interval": "1m", "input_series": series, "alert_rule_test": [check]}
+    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": [str(RULES)], "tests": [test]}))
+    run("promtool", "test", "rules", tmp_path / "test.yml")
+
+
+@pytest.mark.long
 def test_the_quota_alert_waits_out_estimates(tmp_path: Path) -> None:
     buckets = {  # The quota, and the sizes that three nodes report.
         "near": (100, ["90x30", "90x30", "0x30"]),

@@ -71,14 +71,16 @@ groups:
           sum by (cluster, instance, status) (rate(dynamo_requests_total{
             route=~"/v1/buckets.*|/<rest:path>|/(file|create|read|update|delete)/.*|none"}[5m]))
       - alert: DynamoRequestsFail
+        # Status 507 may mean a quota. That has its own alert, and a full disk raises
+        # DynamoFilesAffected.
         expr: >-
-          sum by (cluster) (dynamo:requests:rate5m{status=~"500|503|507"})
+          sum by (cluster) (dynamo:requests:rate5m{status=~"500|503"})
             / sum by (cluster) (dynamo:requests:rate5m) > 0.01
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests fail."
-          description: Run `dynamo doctor`. Status 507 may also mean that a bucket is at its limit.
+          description: Run `dynamo doctor`.
       - alert: DynamoCopiesLate
         # Total request latency is a poor signal, because it depends on file size.
         expr: >-
