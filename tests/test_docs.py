@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from dynamo.config import verbatim
+
 ROOT = Path(__file__).parent.parent
 PAGES = sorted(str(p.relative_to(ROOT)) for p in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")))
 
@@ -116,3 +118,8 @@ def test_each_benchmark_is_named_by_a_page_and_has_a_quick_mode() -> None:
     assert named == sources.keys()
     for name, source in sources.items():
         assert "add_quick(" in source or '"--quick"' in source, name
+
+
+def test_the_file_of_verbatim_settings_names_the_page_that_explains_it() -> None:
+    (page,) = re.findall(r"docs/\S+\.md", verbatim.FILE_HEADER)
+    assert "DATA_DIR/verbatim" in (ROOT / page).read_text()

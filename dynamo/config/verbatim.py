@@ -18,7 +18,7 @@ from dynamo.runtime.paths import exists, is_file
 
 VERBATIM_FILE = "verbatim"
 FILE_HEADER = (
-    "# These settings keep their pre-0.4.0 meaning. See docs/reference/compatibility.md.\n"
+    "# These settings keep their pre-0.4.0 meaning. See docs/reference/earlier-releases.md.\n"
 )
 
 _IDENTITY = ("node.name", "node.zone", "node.data_dir", "cluster.name", "cluster.secret")
