@@ -3,11 +3,12 @@
 - A new node that bootstraps a cluster generates the cluster secret and an admin token.
 - A new node that joins needs the cluster's secret. A missing or weak secret is accepted only if the
   cluster is already running that way (`dynamo.config.seed_inquiry`).
-- A node that `dynamo init` has set up never generates a second secret after losing its disk.
 - An existing node starts as before, and logs security warnings.
 
 Loopback-only nodes skip all this, but a new one requires keys if its cluster does
 (`dynamo.config.inherited_access`). `dynamo.features.access.setup` does the steps after joining.
+
+On any address, a node that `dynamo init` has set up founds no second cluster after losing its disk.
 """
 
 from collections.abc import Callable, Iterable
@@ -105,21 +106,21 @@ def prepare_secrets(
     is_new = is_data_dir_unused(config.node.data_dir)
     starts_cluster = not (other_seeds(config) or config.cluster.join_only)
     is_first = is_new and starts_cluster
-    is_reachable = config.is_exposed or not config.listen.cluster.is_loopback
-    needs_admin = is_reachable or config.access == "keys"
+    needs_secret = not config.listen.cluster.is_loopback
+    needs_admin = needs_secret or config.is_exposed or config.access == "keys"
     configured_secrets = config.cluster.secrets
     rotated = folder.read_rotated()
     config = with_effective_secret(config)
-    if not config.listen.cluster.is_loopback and is_new:
-        if config.cluster.secret is None and is_first:
-            _refuse_lost_directory(config, folder)
+    if config.cluster.secret is None and is_first:
+        _refuse_lost_directory(config, folder)
+        if needs_secret:
             folder.write("cluster", f"{new_secret(random_bytes)}\n")
             config = with_effective_secret(config, folder)
-        if not _is_secret_strong_or_off(config):
-            seed_status = probe(other_seeds(config), config.cluster.name)
-            _require_safe_secret(config, seed_status)
-            if seed_status.has_no_keys and config.access is None and config.is_exposed:
-                folder.write(OPEN_ACCESS, OPEN_ACCESS_TEXT)
+    if needs_secret and is_new and not _is_secret_strong_or_off(config):
+        seed_status = probe(other_seeds(config), config.cluster.name)
+        _require_safe_secret(config, seed_status)
+        if seed_status.has_no_keys and config.access is None and config.is_exposed:
+            folder.write(OPEN_ACCESS, OPEN_ACCESS_TEXT)
     config = with_inherited_access(config)
     _refuse_lost_secret(config, folder)
     admin_token = folder.read("admin")
@@ -245,6 +246,10 @@ def _require_safe_secret(config: Config, seed_status: SeedProbeResult) -> None:
                 "`dynamo invite` on one of its nodes prints it. If you trust everyone who can "
                 "reach this port and want no secret, write `secret: [null]` under cluster"
             )
+        advice += (
+            f". If this node has run before, {config.node.data_dir} lacks its data. Mount its "
+            "disk, or move the directory back"
+        )
     raise ConfigError("cluster.secret", f"{problem}. {advice}")
 
 
@@ -260,17 +265,20 @@ def _refuse_lost_directory(config: Config, folder: SecretFolder) -> None:
             f"(umask 077; mkdir -p {quote(str(folder.path))} && "
             f"echo {quote(config.cluster.name)} > {quote(str(folder.path / 'name'))})"
         )
+        rejoining = (
+            f"To rejoin with an empty disk, rename {file}, run `dynamo invite` on another node, "
+            f"and run its output here with `--name {quote(config.node.name)} --set "
+            f"{quote(f'node.data_dir={folder.data_dir}')}`. "
+        )
+        if config.listen.cluster.is_loopback:
+            rejoining = "To rejoin with an empty disk, add another node to cluster.seeds. "
         raise ConfigError(
             "node.data_dir",
-            f"{folder.data_dir} has neither data nor the secret of a cluster. If this node has "
+            f"{folder.data_dir} has neither data nor the secrets of a cluster. If this node has "
             f"never run, allow its first start as its user with `{first_start_command}`. "
-            "Otherwise it has lost its data, and "
-            "would create a second cluster. If its disk is not mounted, mount it. If the "
-            "directory was moved, move it back. To rejoin with "
-            f"an empty disk, rename {file}, run `dynamo invite` on another node, and run its "
-            f"output here with `--name {quote(config.node.name)} --set "
-            f"{quote(f'node.data_dir={folder.data_dir}')}`. To start over with a new cluster, "
-            f"rename {file} and run `dynamo init`",
+            "Otherwise it has lost its data, and would create a second cluster. If its disk is "
+            f"not mounted, mount it. If the directory was moved, move it back. {rejoining}"
+            f"To start over with a new cluster, rename {file} and run `dynamo init`",
         )
 
 

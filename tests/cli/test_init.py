@@ -399,6 +399,19 @@ def test_the_first_node_founds_no_second_cluster_on_a_new_disk(name_source, monk
     assert prepare().starts_cluster
 
 
+@pytest.mark.parametrize("options", [[], ["--cluster", "mine"]])
+def test_a_node_on_loopback_founds_no_second_cluster_either(options) -> None:
+    def prepare(**environ):
+        return prepare_secrets(load("node.yaml", host_name="host", environ=environ), os.urandom)
+
+    command = ["init", "--no-start", "--address", "127.0.0.1", "--name", "n1", *options]
+    assert run_command(*command).exit_code == 0
+    shutil.rmtree(prepare().config.node.data_dir)
+    with pytest.raises(ConfigError, match=r"second cluster.*add another node to cluster.seeds"):
+        prepare()
+    assert not prepare(DYNAMO_CLUSTER_SEEDS="127.0.0.1:7002").starts_cluster
+
+
 def test_an_unused_file_of_release_0_7_starts_with_the_advised_command(monkeypatch) -> None:
     monkeypatch.setenv("DYNAMO_CLUSTER_NAME", "mine")
     assert init() == ""

@@ -212,7 +212,7 @@ def _write_config(conf: str, values: dict[str, Any]) -> Config:
         if secret:
             _store_secret(config, secret)
         # Without a secret or a name, the first start would take the directory for a lost one.
-        has_secret = bool(secret or config.cluster.secret or config.listen.cluster.is_loopback)
+        has_secret = bool(secret or config.cluster.secret)
         needs_name = "name" in values.get("cluster", {}) or not has_secret
         if needs_name and not has_store(config.node.data_dir):
             SecretFolder(config.node.data_dir).write("name", f"{name}\n")
