@@ -393,6 +393,32 @@ def test_a_box_shows_what_the_node_has_after_a_failure(scene: Scene) -> None:
     assert not scene.page.js(box)
 
 
+def test_a_raw_prefix_gets_a_further_permission_and_is_no_headline(scene: Scene) -> None:
+    scene.make_bucket("raw")
+    scene.call("POST", "keys", {"id": "customer"})
+    scene.call(
+        "PUT", "buckets/raw/keys/customer", {"right": "read", "prefix": "c1", "raw_prefix": True}
+    )
+    scene.visit("keys/customer")
+    assert scene.press("Write raw/c1").titles == []
+    [key] = [key for key in scene.call("GET", "keys")["keys"] if key["id"] == "customer"]
+    assert [grant["right"] for grant in key["rights"]] == ["read", "write"]
+    scene.page.js("location.hash = '#/'")
+    scene.page.wait("document.querySelector('.problems')?.textContent.includes('final slash')")
+    assert "final slash" not in scene.page.text(".headline h1")
+
+
+def test_a_new_bucket_with_a_used_name_sends_no_change(scene: Scene) -> None:
+    """A node of the last release would apply the properties, and discard the siblings."""
+    scene.make_bucket("carts")
+    scene.visit("files/")
+    scene.press("New bucket")
+    scene.fill(name="carts")
+    outcome = scene.save()
+    assert "There is a bucket “carts” already" in outcome.text
+    assert outcome.writes == []
+
+
 def test_the_texts_say_what_holds(scene: Scene) -> None:
     rules = [old_versions_rule(n, NoncurrentDays=d) for n, d in (("own", 400), ("s3", 365))]
     steps = [settings(lifecycle={"Rules": rules}, website={}), properties(public="read")]

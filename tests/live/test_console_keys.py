@@ -313,4 +313,8 @@ async def test_an_observer_sees_the_cluster_without_its_buttons(
         assert set(buttons) <= {"Use it from programs"}
     page.js("location.hash = '#/audit'")
     page.wait_for_text("gone", SOON_S)
+    assert (await ask(node, "PUT", f"keys/{name}/observe", {"observe": False})).status == 204
+    page.js("location.hash = '#/'")
+    page.wait("document.querySelector('.notice.bad')", SOON_S)
+    assert "not responding" not in page.text(".notice.bad")
     page.close()

@@ -52,6 +52,8 @@ export const cluster = {
   outdated: false,
   /** The connection error, or "" while the node responds. */
   lost: "",
+  /** True if that error is the node's refusal of the user's credential. */
+  isDenied: false,
   /** The node's last words if it has left the cluster, or "". */
   farewell: "",
   /** The browser time of the node's last response, in milliseconds. */
@@ -271,6 +273,7 @@ function setClock(response) {
 
 function lose(error) {
   cluster.lost = error.name === "TimeoutError" ? "The node is not responding." : error.message;
+  cluster.isDenied = error.status === 403;
 }
 
 async function readAll() {

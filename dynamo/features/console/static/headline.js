@@ -15,6 +15,7 @@ const MARKS = {well: "M5 10.5l3.5 3.5L15 7", note: "M4.5 10h11M11 5.5l4.5 4.5L11
 const OUTAGES = new Set(["node_away", "nodes_away", "disk_away", "process_away"]);
 const FAILURES = new Set(["quorum_lost", "partitions_unreadable", "buckets_unavailable"]);
 const EFFECTS = new Set(["copies_missing"]);
+const ADVICE = new Set(["bucket_near_quota", "raw_prefix_grants", "named_uploaders"]);
 const isQuota = found => found.code === "bucket_near_quota";
 
 /** Return the headline, and below it all other problems. */
@@ -22,8 +23,8 @@ export function headline() {
   if (cluster.lost) return nothing; // The state is unknown; `lostNode` shows the error.
   const found = problems();
   const moving = describeChange();
-  // A quota is no state of the cluster, and a notice must not hide the progress of a ring change.
-  const first = found.find(each => !isQuota(each));
+  // Advice is no state of the cluster, and a notice must not hide the progress of a ring change.
+  const first = found.find(each => !ADVICE.has(each.code));
   const worst = moving && first?.severity === "note" ? null : first;
   const others = found.filter(each => each !== worst);
   const shown = worst ?? (moving ? {...moving, severity: "note", quiet: true} : well());

@@ -54,7 +54,7 @@ function row(key, {bucket, prefix}, changed) {
     const isImplied = (right !== "owner" && held.includes("owner")) || everywhere.includes(right) || everywhere.includes("owner");
     return html`<td>${right === "owner" && prefix ? nothing : html`<input type="checkbox" aria-label="${WORDS[right]} ${place}"
       .checked=${isImplied || held.includes(right)} ?disabled=${isImplied}
-      @click=${onceWithoutDefault(() => change(key, {bucket, right, prefix}, !held.includes(right), changed))}>`}</td>`;
+      @click=${onceWithoutDefault(() => change(key, {bucket, right, prefix, raw: Boolean(prefix)}, !held.includes(right), changed))}>`}</td>`;
   };
   return html`<tr><th scope="row">${bucket === null ? html`<i>${place}</i>` : html`<bdi>${place}</bdi>`}</th>${RIGHTS.map(box)}</tr>`;
 }

@@ -38,13 +38,14 @@ export function departure() {
     ${others().length ? html`<p>Continue at ${linksTo(others(), "#/")}.</p>` : nothing}</div></section>`;
 }
 
-/** Render a banner if the serving node is unresponsive or has been upgraded. */
+/** Render a banner if the serving node is unresponsive, refuses the user or has been upgraded. */
 export function lostNode() {
   if (cluster.outdated) {
     return html`<p class="notice" role="status">${cluster.node} runs another version now.
       <button @click=${() => location.reload()}>Reload the page</button></p>`;
   }
   if (!cluster.lost) return nothing;
+  if (cluster.isDenied) return html`<p class="notice bad" role="alert">${cluster.lost}</p>`;
   const found = others();
   const ago = cluster.heard ? ` What you see is ${duration((Date.now() - cluster.heard) / 1000)} old.` : "";
   return html`<p class="notice bad" role="alert"><b>${cluster.node ?? "The node"} is not responding.</b>${ago}
