@@ -40,6 +40,7 @@ from dynamo.features.access.rules.people import (
     qualifier_of,
     to_qualifier,
 )
+from dynamo.features.old_formats.policy_dates import strip_malformed_fraction
 
 ValueMatcher = Callable[[str, str], bool]
 """Compares a value of the policy with a value of the request."""
@@ -281,7 +282,9 @@ def parse_timestamp(text: str) -> float:
     """Parse an ISO 8601 or Unix timestamp into epoch seconds, or raise `ValueError`."""
     if text.replace(".", "", 1).isdigit():
         return float(text)
-    moment = datetime.fromisoformat(text)
+    if "T24" in text:  # A node on an older Python could not read the policy.
+        raise ValueError("hour must be in 0..23")
+    moment = datetime.fromisoformat(strip_malformed_fraction(text))
     return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
 
 
