@@ -3,36 +3,24 @@
 from functools import cache
 from mimetypes import MimeTypes
 
-_MISSING_IN_PYTHON = {
+_OWN_TYPES = {
     "application/atom+xml": ".atom",
     "application/dash+xml": ".mpd",
-    "application/epub+zip": ".epub",
     "application/geo+json": ".geojson",
     "application/json": ".map",
     "application/ld+json": ".jsonld",
     "application/rss+xml": ".rss",
-    "application/vnd.ms-fontobject": ".eot",
-    "application/vnd.openxmlformats-officedocument.presentationml.presentation": ".pptx",
-    "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet": ".xlsx",
-    "application/vnd.openxmlformats-officedocument.wordprocessingml.document": ".docx",
     "application/xhtml+xml": ".xhtml",
-    "application/yaml": ".yaml .yml",
-    "audio/flac": ".flac",
-    "audio/mp4": ".m4a",
-    "audio/ogg": ".oga .ogg",
-    "font/otf": ".otf",
-    "font/ttf": ".ttf",
-    "font/woff": ".woff",
-    "font/woff2": ".woff2",
+    "audio/ogg": ".oga",
+    "audio/x-wav": ".wav",
     "image/apng": ".apng",
-    "image/jxl": ".jxl",
     "image/webp": ".webp",
     "text/calendar": ".ics",
-    "text/markdown": ".md",
     "video/mp4": ".m4v",
-    "video/ogg": ".ogv",
     "video/x-matroska": ".mkv",
+    "video/x-msvideo": ".avi",
 }
+"""Those that Python lacks, or spells in a way that browsers and players do not know."""
 
 
 def guess_media_type(name: str) -> tuple[str | None, str | None]:
@@ -43,7 +31,7 @@ def guess_media_type(name: str) -> tuple[str | None, str | None]:
 @cache
 def _load_types() -> MimeTypes:
     types = MimeTypes()
-    for media_type, extensions in _MISSING_IN_PYTHON.items():
+    for media_type, extensions in _OWN_TYPES.items():
         for extension in extensions.split():
             types.add_type(media_type, extension)
     return types
