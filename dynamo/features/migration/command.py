@@ -216,6 +216,8 @@ def _abandon(
         raise Failure(
             f"There is no unfinished migration{subject}{url and f' from {url}'}.", EXIT_NOT_FOUND
         )
+    if older_nodes := target.list_older_nodes():
+        raise Failure(f"{summary.explain_older_nodes(older_nodes)} Nothing was changed.")
     chosen_names = sorted(set(names) or unfinished_names)
     listed_names = escape_control_chars(format_names(chosen_names))
     if not choices.dry_run:

@@ -30,8 +30,8 @@ _COUNTS = (
 
 def explain_older_nodes(names: list[str]) -> str:
     return (
-        f"Upgrade {escape_control_chars(format_names(names))} before the finish. An older release "
-        "would let public ACLs publish files that were private in the source."
+        f"Upgrade {escape_control_chars(format_names(names))} before the migration ends. An older "
+        "release would let public ACLs publish files that were private in the source."
     )
 
 

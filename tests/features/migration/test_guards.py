@@ -132,7 +132,8 @@ def test_only_a_policy_may_differ_in_its_formatting(name, there, is_conflict):
     ("release", "liveness", "blocks"),
     [("0.13.0", "alive", True), ("0.13.0", "dead", False), (None, "alive", False)],
 )
-def test_a_finish_waits_for_the_upgrade_of_each_running_node(plain, release, liveness, blocks):
+@pytest.mark.parametrize("ending", ["--finish --accept-loss", "--abandon"])
+def test_the_end_waits_for_the_upgrade_of_each_node(plain, release, liveness, blocks, ending):
     send = plain.operator.send
 
     def add_member(method, path, body, headers):
@@ -146,7 +147,7 @@ def test_a_finish_waits_for_the_upgrade_of_each_running_node(plain, release, liv
 
     plain.operator.send = add_member
     plain.minio.put("box/a", b"1")
-    assert ("Upgrade old before the finish" in plain.run()) == blocks
+    assert ("Upgrade old before the migration ends" in plain.run()) == blocks
     plain.assert_equal()
-    plain.run("--finish --accept-loss", status=int(blocks))
+    plain.run(ending, status=int(blocks))
     assert plain.bucket().put("new", b"1").status == (409 if blocks else 200)

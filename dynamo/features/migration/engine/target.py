@@ -34,7 +34,7 @@ class TargetClient:
         return bool(self.node.request("GET", "/v1/access").json()["access"] == "open")
 
     def list_older_nodes(self) -> list[str]:
-        """Return the running nodes that must not finish a bucket. A request may reach any."""
+        """Return the running nodes that must not end a migration. A request may reach any."""
         return [
             member["name"]
             for member in self.node.fetch_cluster().json()["members"]
