@@ -159,6 +159,7 @@ def test_anonymous_clients_leave_connections_for_keys():
         crowd.append(node.send("", "/slow"))
         node.clock.advance(1)
     assert statuses_of(crowd) == [503] * 14
+    assert node.site.connections.rejected_count == 14
     assert statuses_of([node.send("light.right")]) == [200]
 
 
@@ -198,7 +199,8 @@ def test_the_admin_can_change_settings_without_a_free_connection(credential, met
 def test_the_uploads_of_a_crowd_leave_room_for_that_of_another_key():
     node = Node(memory=20 * MIB)
     upload = {"path": "/slow", "method": "PUT", "Content_Length": str(MIB)}
-    assert 503 in statuses_of([node.send("busy.right", **upload) for _ in range(200)])
+    statuses = statuses_of([node.send("busy.right", **upload) for _ in range(200)])
+    assert statuses.count(503) == node.site.budget.refused > 0
     light = node.send("light.right", **upload)
     node.iterate()
     assert not light.responses()

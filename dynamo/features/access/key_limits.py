@@ -32,6 +32,7 @@ class KeyLimits:
             connections = request.site.connections
             limit = int(connections.limit * self.share)
             if not connections.enforce_key_limit(request.channel.key_id, limit):
+                connections.rejected_count += 1
                 _refuse(request, "connection limit")
             self._enforce_memory(request)
 
@@ -60,6 +61,7 @@ class KeyLimits:
         channels = request.site.connections.list_by_key(request.channel.key_id)
         sizes = (channel.charged_bytes + LARGE_READ * channel.is_busy for channel in channels)
         if any(total > bytes_max for total in accumulate(sizes)):
+            memory.refused += 1
             _refuse(request, "memory budget")
 
 
