@@ -57,7 +57,7 @@ def describe_action(entry: Mapping[str, Any]) -> tuple[str, str]:
         return action, target
     if route in _GRANT_ROUTES:
         return "allow" if method == "PUT" else "disallow", _describe_grants(entry)
-    if action in _KEY_ACTIONS:
+    if action in _KEY_ACTIONS and entry["kind"] != "request":  # That is a dry run.
         return _KEY_ACTIONS[action], _describe_key(entry, "target_") or entry["target"]
     if entry["target"].startswith("/"):
         return method, entry["target"]

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from dynamo.features.audit.recorder import REFUSALS_MAX
-from tests.features.audit.test_audit import Audited
+from tests.features.audit.test_audit import API_PORT, AS_ADMIN, Audited
 from tests.features.identity.sts_store import StsStore
 from tests.support.keyed_store import APP, NOBODY, SECRET, signed_form
 from tests.support.s3 import ADMIN, request_of
@@ -97,6 +97,15 @@ def test_the_life_of_a_key_is_found_by_its_name_and_its_id() -> None:
             f"nobody claiming {web} GetObject: refused docs/a/b",
         ]
         assert "was not accepted as that key" in result.stderr
+
+
+def test_a_dry_run_is_not_shown_as_the_creation_of_a_key() -> None:
+    store = Audited(1, log={"audit_scope": "all"})
+    body = json.dumps({"id": "web", "dry_run": True}).encode()
+    assert store.ask("POST", "/v1/keys", body, AS_ADMIN, port=API_PORT).status == 204
+    actions = store.told("", "action_text")
+    assert actions.count(("create key",)) == 1
+    assert actions[-1] == ("POST",)
 
 
 def test_a_flood_neither_hides_a_key_nor_grows_by_naming_it() -> None:
