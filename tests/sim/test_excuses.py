@@ -14,7 +14,7 @@ from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.ring.recovery import PartitionPullTracker
 from dynamo.kernel.storage.records import purged_versions, row_keys
-from dynamo.ops.problems.api import DetailedProblemJson
+from dynamo.ops.problems.api import ProblemJson
 from dynamo.ops.problems.rules.snapshot import Subject
 from dynamo.sim.combined import overwrites, remedies, sizes, tolerance_check
 from dynamo.sim.combined.advice import Advice
@@ -37,8 +37,8 @@ pytestmark = [pytest.mark.long, self_test]
 LOCKED = attrs.evolve(PLAIN, is_versioned=True, has_locks=True)
 
 
-def make_problem(code: str, about: str, *subjects: Subject) -> DetailedProblemJson:
-    return DetailedProblemJson(code, "bad", "", about, "", "", (), subjects)
+def make_problem(code: str, about: str, *subjects: Subject) -> ProblemJson:
+    return ProblemJson(code, "bad", "", about, "", "", (), subjects)
 
 
 def test_limits_that_are_never_reached_excuse_no_resurrection():

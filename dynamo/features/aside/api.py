@@ -67,7 +67,7 @@ class _AsideTargetJson(msgspec.Struct):
     """What clients without a key may do in it. Null if the cluster requires no keys."""
 
 
-class _AsideListingJson(AsidePage, frozen=True):
+class _AsidePageJson(AsidePage, frozen=True):
     """A page of a member's set-aside files, with the totals of all pages."""
 
     targets: dict[str, _AsideTargetJson]
@@ -120,7 +120,7 @@ class AsideApi:
         "Cluster",
         balancing="repeat",
         query=_LISTING_PARAMETERS,
-        responses={200: _AsideListingJson},
+        responses={200: _AsidePageJson},
         errors=_MEMBER_ERRORS,
     )
     async def list_set_aside(self, request: Request) -> HttpResponse:
@@ -135,7 +135,7 @@ class AsideApi:
             bucket.name: _AsideTargetJson(bucket.properties.owner or None, access.get(bucket.name))
             for bucket in buckets
         }
-        return json_response(_AsideListingJson(**msgspec.structs.asdict(page), targets=targets))
+        return json_response(_AsidePageJson(**msgspec.structs.asdict(page), targets=targets))
 
     @app.route("/v1/aside/files/<file_id>", methods=["GET"])
     @describe(

@@ -14,7 +14,7 @@ from dynamo.http.site import ApiRoutes
 from dynamo.kernel.hosts import host_of
 from dynamo.ops.health.messages import HealthReply
 from dynamo.ops.health.service import HealthCollector, MissingReason, Reports
-from dynamo.ops.problems.api import ProblemJson, problem_json
+from dynamo.ops.problems.api import BaseProblemJson, problem_json
 from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, TimedProblem
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.text.problem_reports import (
@@ -27,7 +27,7 @@ from dynamo.text.problem_reports import (
 from dynamo.text.timestamps import timestamp
 
 
-class _NodeProblemJson(ProblemJson):
+class _NodeProblemJson(BaseProblemJson):
     node: str
     """The node that reports the problem."""
 

@@ -26,7 +26,7 @@ PARAMETERS: ParameterTypes = {
 }
 
 
-class ProblemJson(msgspec.Struct):
+class BaseProblemJson(msgspec.Struct):
     code: str
     """A stable, machine-readable problem code."""
 
@@ -42,7 +42,7 @@ class ProblemJson(msgspec.Struct):
     do: tuple[Remedy, ...]
 
 
-class DetailedProblemJson(ProblemJson, omit_defaults=True):
+class ProblemJson(BaseProblemJson, omit_defaults=True):
     subjects: tuple[Subject, ...] = ()
     """What `files_lost` and `redundancy_degraded` are about. Of many files, it has examples."""
 
@@ -50,7 +50,7 @@ class DetailedProblemJson(ProblemJson, omit_defaults=True):
 class ProblemsJson(msgspec.Struct):
     """The problems, the worst first, the state of the partitions, and the tolerated failures."""
 
-    problems: list[DetailedProblemJson]
+    problems: list[ProblemJson]
     partitions: Partitions
     tolerance: FailureTolerance | None
     """Null if it could not be computed, which is the problem `check_failed`."""
@@ -99,7 +99,7 @@ class ProblemsApi:
 
 def problems_json(source: HostProblemProvider, timed_problems: list[TimedProblem]) -> ProblemsJson:
     problems = [
-        DetailedProblemJson(
+        ProblemJson(
             **msgspec.structs.asdict(problem_json(problem, since)),
             subjects=source.list_subjects(problem),
         )
@@ -108,8 +108,8 @@ def problems_json(source: HostProblemProvider, timed_problems: list[TimedProblem
     return ProblemsJson(problems, source.partitions(), source.tolerance())
 
 
-def problem_json(problem: Problem, since: float) -> ProblemJson:
-    return ProblemJson(
+def problem_json(problem: Problem, since: float) -> BaseProblemJson:
+    return BaseProblemJson(
         code=problem.code,
         severity=problem.severity,
         since=timestamp(int(since * 1000)),

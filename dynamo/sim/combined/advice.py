@@ -9,14 +9,14 @@ from collections.abc import Iterable, Sequence
 
 import attrs
 
-from dynamo.ops.problems.api import DetailedProblemJson
+from dynamo.ops.problems.api import ProblemJson
 from dynamo.ops.problems.rules.snapshot import Subject
 from dynamo.sim.combined.ledger import ClientFile
 
 
 @attrs.frozen
 class Advice:
-    problems: Sequence[DetailedProblemJson] = ()
+    problems: Sequence[ProblemJson] = ()
 
     waits_for: Sequence[str] = ()
     """Why a change has not ended."""
@@ -52,7 +52,7 @@ class Advice:
         return _join_distinct((*self.waits_for, *problems, *silences)) or "nothing"
 
 
-def has_command(problem: DetailedProblemJson, command: str) -> bool:
+def has_command(problem: ProblemJson, command: str) -> bool:
     """Return True if a remedy is this command, with any arguments."""
     return any(f"{remedy.command} ".startswith(f"{command} ") for remedy in problem.do)
 

@@ -10,7 +10,7 @@ import msgspec
 
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
-from dynamo.ops.problems.api import DetailedProblemJson
+from dynamo.ops.problems.api import ProblemJson
 from dynamo.sim.combined.advice import Advice
 from dynamo.sim.combined.cluster import DataDirectory, OperatedCluster
 from dynamo.sim.combined.durability import DurabilityChecker
@@ -115,11 +115,11 @@ class CollisionWatch:
         self.checks.judge("I35", not has_way_out, None, host, symptom)
         return has_way_out
 
-    def _read_collisions(self, host: str) -> list[DetailedProblemJson] | None:
+    def _read_collisions(self, host: str) -> list[ProblemJson] | None:
         """Return the collisions that a host reports, or None if it does not respond."""
         if not (report := self.cluster.get_json(host, "/v1/problems")):
             return None
-        problems = msgspec.convert(report["problems"], list[DetailedProblemJson])
+        problems = msgspec.convert(report["problems"], list[ProblemJson])
         return [problem for problem in problems if problem.code == "store_collision"]
 
     def _list_advised_merges(self, host: str) -> Iterator[tuple[str, str]]:

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from math import inf
 
 from dynamo.kernel.hosts import host_of
-from dynamo.ops.problems.api import DetailedProblemJson
+from dynamo.ops.problems.api import ProblemJson
 from dynamo.sim.combined.advice import Advice, has_command
 from dynamo.sim.combined.cluster import OperatedCluster
 from dynamo.sim.combined.durability import DurabilityChecker
@@ -67,7 +67,7 @@ class ExcusedLosses:
             if (cause := _find_cause(write))
         } | dict.fromkeys(self._locked_writes, Excuse.LOCKED_RECORD_LOST)
 
-    def explain_problem(self, problem: DetailedProblemJson) -> list[Write]:
+    def explain_problem(self, problem: ProblemJson) -> list[Write]:
         """Return the writes that a problem is about, or [] if it is also about anything else."""
         causes: list[list[Write]] = []
         if problem.code == "files_lost":

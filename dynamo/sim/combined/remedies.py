@@ -23,7 +23,7 @@ from dynamo.kernel.rebalance.partition_pull import DISK_FULL_MESSAGE
 from dynamo.kernel.replica.headroom import PAUSED_MESSAGE
 from dynamo.kernel.ring.capacity import compute_headroom
 from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME
-from dynamo.ops.problems.api import DetailedProblemJson
+from dynamo.ops.problems.api import ProblemJson
 from dynamo.sim.combined.access_check import AccessCheck
 from dynamo.sim.combined.advice import Advice, has_command
 from dynamo.sim.combined.client import CHUNKS_MAX, FileClient, list_served
@@ -276,13 +276,13 @@ class SimulatedOperator:
         return attrs.evolve(advice, waits_for=change["waits_for"] if change else ())
 
     def _read_problems(self) -> Advice:
-        problems: list[DetailedProblemJson] = []
+        problems: list[ProblemJson] = []
         silent_hosts = []
         for host in filter(self.cluster.world.hosts.__contains__, self.cluster.members()):
             if host != host_of(host):
                 continue
             if report := self.cluster.get_json(host, "/v1/problems"):
-                problems += msgspec.convert(report["problems"], list[DetailedProblemJson])
+                problems += msgspec.convert(report["problems"], list[ProblemJson])
             else:
                 silent_hosts.append(host)
         return Advice(problems, silent_hosts=silent_hosts)

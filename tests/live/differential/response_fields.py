@@ -17,6 +17,8 @@ def read_response_fields(node: Node) -> dict[str, Outcome]:
         for status, response in operation["responses"].items()
         for field in _list_fields(document, response, f"{method.upper()} {path} {status} ", ())
     }
+    # Generated clients name their classes after the schemas.
+    facts |= {f"schema {name}": "declared" for name in document["components"]["schemas"]}
     assert "GET /v1/buckets 200 .buckets[].name" in facts
     return {"response fields": Outcome(True, 200, facts)}
 
