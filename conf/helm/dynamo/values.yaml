@@ -126,7 +126,7 @@ podSecurityContext: {}
 # With readOnlyRootFilesystem: true, the pods get an empty volume at /tmp.
 securityContext: {}
 
-# Processes of each node. Each needs about 100 MiB more memory (docs/guides/operations.md). With auto, set
+# Processes of each node. Each needs about 120 MiB more memory (docs/guides/operations.md). With auto, set
 # resources.limits: it takes as many as their cpu and memory allow, or else all cores of the machine.
 processes: 1
 
