@@ -6,7 +6,7 @@ They have a malformed fraction of a second, as in `00:00:00:000Z`, `00:00:00.Z` 
 import re
 
 _MALFORMED_FRACTION = re.compile(
-    r"(?<=[T ])(?:(\d\d:\d\d:\d\d)(?::\d+|[.,])|(\d\d(?::\d\d)?)[.,]\d+)(?=[Z+-]|$)"
+    r"(?<=[Tt ])(?:(\d\d:?\d\d:?\d\d)(?::\d+|[.,])|(\d\d(?::?\d\d)?)[.,]\d+)(?=[Z+-]|$)"
 )
 
 

@@ -20,12 +20,16 @@ NEW_YEAR = 1893456000
         ("T01:00:07.+01:00", 7),
         ("T00:02.0Z", 120),
         ("T01.0Z", 3600),
+        ("T000007.5Z", 7.5),
+        ("T000007.Z", 7),
+        ("t0002.0Z", 120),
     ],
 )
 def test_a_date_means_what_it_did_on_python_3_11(time: str, seconds: float) -> None:
     assert parse_timestamp(f"2030-01-01{time}") == NEW_YEAR + seconds
 
 
-def test_a_date_that_would_not_survive_a_rollback_is_refused() -> None:
+@pytest.mark.parametrize("separator", "Tt ")
+def test_a_date_that_would_not_survive_a_rollback_is_refused(separator: str) -> None:
     with pytest.raises(ValueError, match="hour"):
-        parse_timestamp("2030-01-01T24:00:00Z")
+        parse_timestamp(f"2030-01-01{separator}24:00:00Z")

@@ -4,6 +4,7 @@ All conditions must hold; within one, any value may match. See "IAM JSON policy 
 operators" and "Condition keys for Amazon S3" in the AWS documentation.
 """
 
+import re
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache, partial
@@ -282,7 +283,7 @@ def parse_timestamp(text: str) -> float:
     """Parse an ISO 8601 or Unix timestamp into epoch seconds, or raise `ValueError`."""
     if text.replace(".", "", 1).isdigit():
         return float(text)
-    if "T24" in text:  # A node on an older Python could not read the policy.
+    if re.search("[Tt ]24", text):  # A node on an older Python could not read the policy.
         raise ValueError("hour must be in 0..23")
     moment = datetime.fromisoformat(strip_malformed_fraction(text))
     return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
