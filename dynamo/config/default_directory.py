@@ -44,7 +44,7 @@ def check_default_directory(config: Config, *, is_named_by_host: bool) -> Config
 
 def _advise_on_serving(stores: list[Path]) -> str:
     """Return how to use a store. If its directory was renamed, the node's name does not find it."""
-    owners = [label.node if (label := read_label(store)) else store.name for store in stores]
+    owners = [_find_owner(store) for store in stores]
     settings = f"node.name to {owners[0] if len(stores) == 1 else 'the name of its node'}"
     options = "the old name in --name"
     if owners != [store.name for store in stores]:
@@ -55,6 +55,11 @@ def _advise_on_serving(stores: list[Path]) -> str:
         f"created that store, delete this configuration instead, and run that command with "
         f"{options}"
     )
+
+
+def _find_owner(store: Path) -> str:
+    label = read_label(store)
+    return label.node if label and label.node and label.node.isprintable() else store.name
 
 
 def _list_neighbor_stores(data_dir: Path) -> list[Path]:

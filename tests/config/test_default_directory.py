@@ -71,3 +71,11 @@ def test_a_renamed_directory_does_not_name_its_node(load_on, tmp_path: Path, hos
     write_label(tmp_path / "data/oldbox", ChunkDirectoryLabel("box", "store", "run", 1), b"")
     with pytest.raises(ConfigError, match=r"node\.data_dir to that directory, node\.name to box,"):
         load_on(host)
+
+
+@pytest.mark.parametrize("name", ["", "\x1b[2J"])
+def test_a_corrupt_label_names_no_node(load_on, tmp_path: Path, name):
+    (tmp_path / "data/oldbox/chunks").mkdir()
+    write_label(tmp_path / "data/oldbox", ChunkDirectoryLabel(name, "store", "run", 1), b"")
+    with pytest.raises(ConfigError, match=r"set node\.name to oldbox,"):
+        load_on("newbox")
