@@ -45,9 +45,9 @@ export function lostNode() {
       <button @click=${() => location.reload()}>Reload the page</button></p>`;
   }
   if (!cluster.lost) return nothing;
-  if (cluster.isDenied) return html`<p class="notice bad" role="alert">${cluster.lost}</p>`;
   const found = others();
   const ago = cluster.heard ? ` What you see is ${duration((Date.now() - cluster.heard) / 1000)} old.` : "";
+  if (cluster.isDenied) return html`<p class="notice bad" role="alert">${cluster.lost}${ago}</p>`;
   return html`<p class="notice bad" role="alert"><b>${cluster.node ?? "The node"} is not responding.</b>${ago}
     ${found.length ? html`Switch to ${linksTo(found)}.` : nothing}</p>`;
 }
