@@ -71,8 +71,7 @@ groups:
           sum by (cluster, instance, status) (rate(dynamo_requests_total{
             route=~"/v1/buckets.*|/<rest:path>|/(file|create|read|update|delete)/.*|none"}[5m]))
       - alert: DynamoRequestsFail
-        # Status 507 may mean a quota. That has its own alert, and a full disk raises
-        # DynamoFilesAffected.
+        # Status 507 may mean a quota. Quotas and full disks have their own alerts.
         expr: >-
           sum by (cluster) (dynamo:requests:rate5m{status=~"500|503"})
             / sum by (cluster) (dynamo:requests:rate5m) > 0.01

@@ -8,7 +8,8 @@
 Loopback-only nodes skip all this, but a new one requires keys if its cluster does
 (`dynamo.config.inherited_access`). `dynamo.features.access.setup` does the steps after joining.
 
-On any address, a node that `dynamo init` has set up founds no second cluster after losing its disk.
+On any address, a node that `dynamo init` has set up founds no second cluster after losing its disk,
+unless its configuration has the secret. The other members can then still contact it.
 """
 
 from collections.abc import Callable, Iterable
