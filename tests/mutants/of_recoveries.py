@@ -15,6 +15,8 @@ BOOTSTRAP = "bootstrap-hides-bucket"
 FORMER_REVIEW = "__import__('tests.mutants.former_review').mutants.former_review"
 REVIEWER = "dynamo.kernel.rebalance.record_review:RecordReviewer"
 NODE_STATE = "dynamo.kernel.storage.state.node_state:NodeState"
+FOUNDING = "dynamo.kernel.membership.founding:FoundingGuard"
+MERGER = "dynamo.kernel.membership.cluster_merge:ClusterMerger"
 ERASURE_CODING = "dynamo.features.erasure_coding"
 
 
@@ -90,19 +92,12 @@ MUTANTS = (
     ),
     Mutant(
         BOOTSTRAP,
-        "When two clusters merge, the later creation of a bucket replaces the established one.",
+        "Empty nodes found a second store, whose bucket replaces the established one in the merge.",
         ("I1",),
         (
-            Edit(
-                "dynamo.kernel.membership.cluster_merge:ClusterMerger.check_pending",
-                "if peer.standing is None:",
-                "if True:",
-            ),
-            Edit(
-                "dynamo.kernel.membership.cluster_merge:ClusterMerger.store_merge",
-                "    identity = self._identity\n",
-                "    return\n",
-            ),
+            Edit(f"{FOUNDING}._find_silent_seeds", "if self._has_store or", "if True or"),
+            Edit(f"{MERGER}.store_merge", "[*plan.entries, *plan.reconciled]", "plan.entries"),
+            Edit(f"{MERGER}.adjust", "    if self._rules.stamp:", "    return incoming\n    if 0:"),
         ),
     ),
 )
