@@ -3,6 +3,12 @@
 from tests.mutants.patch import Edit, Mutant
 
 RING = "dynamo.kernel.ring.ring:Ring"
+FOUNDING_BESIDE_SILENT_SEEDS = Edit(
+    "dynamo.kernel.membership.founding:FoundingGuard._find_silent_seeds",
+    "if self._has_store or",
+    "if True or",
+)
+"""This rule would otherwise hide the faults that need a second store."""
 
 MUTANTS = (
     Mutant(
@@ -74,6 +80,7 @@ MUTANTS = (
                 "if self.joined or",
                 "if True or",
             ),
+            FOUNDING_BESIDE_SILENT_SEEDS,
         ),
     ),
 )

@@ -5,6 +5,7 @@ from functools import partial
 
 from tests.kernel.rebalance import test_outdated_recovery as recovery_tests
 from tests.mutants.former_review import CLUSTER_RESTORE, EVICTION, LATE_NODE, LATE_VOLUMES
+from tests.mutants.of_hosts import FOUNDING_BESIDE_SILENT_SEEDS
 from tests.mutants.patch import Edit, Mutant
 from tests.sim.test_cluster_merge import call, merge, start_interim
 from tests.support.machine_fleet import MachineFleet
@@ -15,7 +16,6 @@ BOOTSTRAP = "bootstrap-hides-bucket"
 FORMER_REVIEW = "__import__('tests.mutants.former_review').mutants.former_review"
 REVIEWER = "dynamo.kernel.rebalance.record_review:RecordReviewer"
 NODE_STATE = "dynamo.kernel.storage.state.node_state:NodeState"
-FOUNDING = "dynamo.kernel.membership.founding:FoundingGuard"
 MERGER = "dynamo.kernel.membership.cluster_merge:ClusterMerger"
 ERASURE_CODING = "dynamo.features.erasure_coding"
 
@@ -95,7 +95,7 @@ MUTANTS = (
         "Empty nodes found a second store, whose bucket replaces the established one in the merge.",
         ("I1",),
         (
-            Edit(f"{FOUNDING}._find_silent_seeds", "if self._has_store or", "if True or"),
+            FOUNDING_BESIDE_SILENT_SEEDS,
             Edit(f"{MERGER}.store_merge", "[*plan.entries, *plan.reconciled]", "plan.entries"),
             Edit(f"{MERGER}.adjust", "    if self._rules.stamp:", "    return incoming\n    if 0:"),
         ),
