@@ -128,8 +128,8 @@ async def test_a_merged_cluster_keeps_the_files_of_both_sides(tmp_path, release)
         return all(answer.status == 200 for answer in answers)
 
     async def consent():
-        arguments = ("merge", "--keep", "n1", "--yes")
-        return (await deferToThread(run_command, *arguments, url=cluster["n1"].url)).exit_code == 0
+        answer = await cluster.ask("n1", "POST", "/v1/cluster/merge", b'{"keep": "n1"}')
+        return answer.status == 202
 
     async with running(cluster, release.code):
         cluster.nodes["n3"] = newcomer

@@ -79,6 +79,11 @@ def _build(commit: str) -> TemporaryDirectory[str]:
     folder = Path(temporary.name).resolve()
     with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
         archive.extractall(folder)
+    if commit == BY_NAME["0.3.0"].commit:
+        # It needs `os.memfd_create`, which conda-forge's Python lacks.
+        module = folder / "dynamo/host/heartbeat.py"
+        stand_in = f"os.open({str(folder)!r}, os.O_TMPFILE | os.O_RDWR)"
+        module.write_text(module.read_text().replace('os.memfd_create("heartbeat")', stand_in))
     found = run_python(folder, "-c", "import dynamo; print(dynamo.__file__)")
     assert Path(found).is_relative_to(folder)
     return temporary
