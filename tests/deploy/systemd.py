@@ -66,6 +66,7 @@ def _install_system(server: Server) -> None:
         (root / name).mkdir(parents=True)
     for path in ("/usr/lib/os-release", "/etc/login.defs"):
         shutil.copy(path, root / "etc")
+    (root / "usr/local/bin/python").symlink_to("/opt/python/bin/python")  # As in the image.
     (root / "etc/machine-id").touch()
     (root / "etc/systemd/journald.conf").write_text("[Journal]\nReadKMsg=no\nAudit=\n")
     for unit in _MASKED_UNITS:
