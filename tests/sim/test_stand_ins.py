@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from dynamo.cli_support.session import Session
 from dynamo.client.login import NO_LOGIN
 from dynamo.client.node_client import Timing
+from dynamo.errors import NotReady
 from dynamo.http.request import Request
 from dynamo.kernel.model.merged_settings import read_settings
 from dynamo.kernel.model.store_meeting import REPLACEMENT_S
@@ -305,6 +306,22 @@ def test_a_forgotten_half_of_a_trial_does_not_publish_the_files_of_a_wiped_machi
     check_apart(machines)
     assert "lifecycle setting" in find_collision(machines, 1)["says"]
     assert not {"public", "lifecycle"} & settings_of(machines, 1).keys()
+
+
+def test_a_member_that_is_emptied_during_a_meeting_does_not_speak_for_its_store():
+    machines = make_stores(real=(1, 2), real_seeds=(1, 2))
+    machines.start(TRIAL, seeds=())
+    machines.wait_until(lambda: is_ready(machines, TRIAL), "Not ready")
+    view, wait = machines.view(TRIAL), machines.world.schedule.wait
+    peer = view.dial_anonymously(machines.view(2).identity.info().cluster)
+    hello = wait(peer.hello(1))
+    assert "docs" in wait(view.merger.read_tables(peer, hello))[1].states
+    machines.kill(1, 2)
+    machines.restore(2, None)
+    machines.start(2, seeds=(1, 2))
+    machines.world.run_for(0.1)
+    with pytest.raises(NotReady, match="has restarted"):
+        wait(view.merger.read_tables(peer, hello))
 
 
 @long

@@ -61,7 +61,7 @@ from dynamo.bounds import BoundedMap
 from dynamo.errors import NotReady, PeerProtocolError
 from dynamo.kernel.gossip.swim.liveness_rules import MEMBERS_MAX
 from dynamo.kernel.interfaces import Replica
-from dynamo.kernel.membership.bucket_usage import BucketUsageSurvey
+from dynamo.kernel.membership.bucket_usage import SURVEY_TIMEOUT_S, BucketUsageSurvey
 from dynamo.kernel.membership.directory_history import DirectoryHistory, update_seed_history
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.journal_replay import (
@@ -225,6 +225,9 @@ class ClusterMerger:
         local_ids = await self.usage.query_members()
         remote_ids = await self.usage.query_peer(peer, hello)
         states = await _list_peer(peer)
+        # A node that has restarted without its disk would make its whole cluster look blank.
+        if (await peer.hello(SURVEY_TIMEOUT_S)).boot != hello.boot:
+            raise NotReady(f"{hello.name} has restarted while its buckets were read.")
         local = ClusterTable(self._lineage, await self._list_local(), local_ids)
         return local, ClusterTable(hello.standing.lineage, states, remote_ids)
 
