@@ -2,10 +2,12 @@
 
 from collections import Counter
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import attrs
 import pytest
+from twisted.internet.task import Clock
 
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.ring.ring import Ring, RingMember
@@ -17,6 +19,7 @@ from dynamo.sim.world.history import BucketChange, ObservedRead, Write, WriteOut
 from dynamo.sim.world.plan import PlanBuilder, PlanParameters
 from tests.sim.test_oracle_operations import Run
 from tests.support.random_seeds import self_test
+from tests.support.sim_disk import drive_on
 
 pytestmark = [pytest.mark.long, self_test]
 
@@ -95,6 +98,10 @@ class Rest:
     @property
     def world(self) -> Any:
         return self
+
+    @property
+    def hosts(self) -> Any:
+        return {name: SimpleNamespace(drive=drive_on(Clock())) for name in self.running()}
 
     def running(self) -> list[str]:
         return ["n1", "n2"]
