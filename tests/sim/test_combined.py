@@ -61,6 +61,7 @@ FOUND_BUGS = (
     1799400092,  # Stores stayed apart after missing volumes and a replaced machine.
     1799600031,  # New nodes founded a store at the address of another cluster.
     1799600061,  # The advice to merge kept the former address of a node.
+    1799441681,  # A lost write was completed between the oracle's listing and its read.
 )
 
 LONG = {

@@ -135,6 +135,9 @@ class FinalCheck:
                 judge("I1", not is_served, excuse, write, f"reads as {statuses}")
                 is_visible = is_served or excuse is Excuse.LAST_COPY_CORRUPT
                 is_missing = is_visible and not (is_listed or file.has_marker)
+                if is_missing and excuse is Excuse.LAST_COPY_LOST:
+                    # A node that had only accepted it may have completed it since the listing.
+                    is_missing = file.key not in self._list_keys(file.bucket)
                 judge("I12", is_missing, None, write, "is not listed")
             elif write.state == "removed":
                 judge("I3", write in served, excuse, write, "is back")
