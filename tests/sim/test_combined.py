@@ -62,6 +62,7 @@ FOUND_BUGS = (
     1799600031,  # New nodes founded a store at the address of another cluster.
     1799600061,  # The advice to merge kept the former address of a node.
     1799441681,  # A lost write was completed between the oracle's listing and its read.
+    1799458605,  # The oracle counted a copy's fragment on a node without the lost file's record.
 )
 
 LONG = {

@@ -163,7 +163,7 @@ class DriveInspector:
         keys = {key for key, _, _ in self._dots.get(number, ())}
         holders = []
         for drive in self.list_holders(number, drives):
-            if number in drive.coded_writes:
+            if number in drive.coded_writes or number not in drive.writes:
                 fragments = (f for f in drive.fragments.get(content, ()) if f.key in keys)
                 own_chunks = set().union(*(fragment.own_chunks for fragment in fragments))
                 drive = attrs.evolve(drive, chunks=own_chunks & drive.chunks)
