@@ -165,6 +165,15 @@ class Store:
         return text, answer.headers.get("ETag", "")
 
 
+def _create_bucket(store: Store) -> None:
+    """A starting MinIO may create the bucket, and still answer with an error."""
+    try:
+        store.ask("PUT", "")
+    except OSError as error:
+        if "BucketAlreadyOwnedByYou" not in str(error):
+            raise
+
+
 def patiently[T](action: Callable[[], T]) -> T:
     """Try something until a server that starts is ready for it."""
     deadline = time.monotonic() + START_S
@@ -375,7 +384,7 @@ def running_store(name: str, size: int = 3, tree: Path = ROOT, **of_ours: Any) -
             store.syncs = name.endswith("-sync")
             stack.callback(store.kill)
             OTHERS[program](store)
-        patiently(partial(store.ask, "PUT", ""))
+        patiently(partial(_create_bucket, store))
         for port in store.ports:
             patiently(partial(replace(store, ports=[port]).ask, "PUT", "first", b"first"))
         yield store
