@@ -60,7 +60,7 @@ import attrs
 from dynamo.bounds import BoundedMap
 from dynamo.errors import NotReady, PeerProtocolError
 from dynamo.kernel.gossip.swim.liveness_rules import MEMBERS_MAX
-from dynamo.kernel.interfaces import Replica
+from dynamo.kernel.interfaces import Peer, Replica
 from dynamo.kernel.membership.bucket_usage import SURVEY_TIMEOUT_S, BucketUsageSurvey
 from dynamo.kernel.membership.directory_history import DirectoryHistory, update_seed_history
 from dynamo.kernel.membership.identity import NodeIdentity
@@ -196,7 +196,7 @@ class ClusterMerger:
         return incoming
 
     async def reconcile_with(
-        self, peer: Replica, hello: NodeInfo, history: DirectoryHistory
+        self, peer: Peer, hello: NodeInfo, history: DirectoryHistory
     ) -> bool:
         """Reconcile a peer's table if that is pending, and return True. Raises `DynamoError`."""
         if hello.standing is None or not self.check_pending(hello):
@@ -216,7 +216,7 @@ class ClusterMerger:
         return True
 
     async def read_tables(
-        self, peer: Replica, hello: NodeInfo
+        self, peer: Peer, hello: NodeInfo
     ) -> tuple[ClusterTable, ClusterTable]:
         """Return the local table, and that of a node of another lineage. Raises `DynamoError`."""
         assert hello.standing is not None, "the caller has compared the lineages"

@@ -23,7 +23,7 @@ from dynamo.errors import (
     PeerUnreachable,
 )
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord
-from dynamo.kernel.interfaces import Replica
+from dynamo.kernel.interfaces import Peer
 from dynamo.kernel.membership.peer_health import HealthObservation, PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable
 from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
@@ -63,7 +63,7 @@ class HandshakeListener(Protocol):
     def admit(self, hello: NodeInfo) -> bool:
         """Compare the peer's standing with this node's. Return False if its cluster is another."""
 
-    async def learn_layout(self, replica: Replica, hello: NodeInfo) -> None:
+    async def learn_layout(self, replica: Peer, hello: NodeInfo) -> None:
         """Adopt the peer's layout if it is newer."""
 
     def record_sync(self, name: str) -> None:

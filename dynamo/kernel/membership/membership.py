@@ -458,7 +458,7 @@ class Membership:
         self.admission.record_handshake(hello, has_seen_later_state=has_seen_later_state)
         return self.admission.admit(hello.name, hello.boot, hello.layout, hello.standing)
 
-    async def learn_layout(self, replica: Replica, hello: NodeInfo) -> None:
+    async def learn_layout(self, replica: Peer, hello: NodeInfo) -> None:
         if await self.merger.reconcile_with(replica, hello, self.readiness.history):
             self.handshakes.repeat_all()
         if (hello.layout, hello.birth) > self.layout.order:
