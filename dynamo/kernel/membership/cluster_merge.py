@@ -195,9 +195,7 @@ class ClusterMerger:
             incoming = keep_missed_changes(local, incoming, self._latest_merge, default_n)
         return incoming
 
-    async def reconcile_with(
-        self, peer: Peer, hello: NodeInfo, history: DirectoryHistory
-    ) -> bool:
+    async def reconcile_with(self, peer: Peer, hello: NodeInfo, history: DirectoryHistory) -> bool:
         """Reconcile a peer's table if that is pending, and return True. Raises `DynamoError`."""
         if hello.standing is None or not self.check_pending(hello):
             return False
@@ -215,9 +213,7 @@ class ClusterMerger:
         self._lineages[lineage] = True
         return True
 
-    async def read_tables(
-        self, peer: Peer, hello: NodeInfo
-    ) -> tuple[ClusterTable, ClusterTable]:
+    async def read_tables(self, peer: Peer, hello: NodeInfo) -> tuple[ClusterTable, ClusterTable]:
         """Return the local table, and that of a node of another lineage. Raises `DynamoError`."""
         assert hello.standing is not None, "the caller has compared the lineages"
         self._require_own_table()

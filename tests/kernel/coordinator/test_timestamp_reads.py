@@ -32,7 +32,7 @@ class Question:
             is_healthy=lambda name: True,
             replica=self._replica,
         )
-        quorum: Any = SimpleNamespace(strict=strict, timeout=10.0)
+        quorum: Any = SimpleNamespace(strict=strict, w=2, timeout=10.0)
         unused: Any = SimpleNamespace(hints=None)
         replication = ReplicationContext(view, unused, unused, self.clock, unused, unused, unused)
         inquiry = TimestampQuery(replication, StampRead(b"bucket", b"key"), owners, entry, quorum)

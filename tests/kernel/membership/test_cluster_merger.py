@@ -69,13 +69,15 @@ class MergingNode:
         )
         remote_table = make_table(remote)
         self.view.responders["n2"] = lambda request: handle_bucket_list(remote_table, request.after)
+        self.peer = self.view.replica("n2")
+        self.peer.hello = AsyncMock(return_value=STRANGER)
 
     def reconcile(self, hello=STRANGER):
-        return self.view.run(self.merger.reconcile_with(self.view.replica("n2"), hello, HISTORY))
+        return self.view.run(self.merger.reconcile_with(self.peer, hello, HISTORY))
 
     def store_merge(self, hello=STRANGER, terms=Terms.UNION):
         """Merge as after a verdict in favor of the older table."""
-        tables = self.view.run(self.merger.read_tables(self.view.replica("n2"), hello))
+        tables = self.view.run(self.merger.read_tables(self.peer, hello))
         merge = Merge(*sorted(tables, key=lambda table: table.seniority), terms)
         self.view.run(self.merger.store_merge(merge, hello))
 
@@ -177,9 +179,7 @@ def test_an_empty_page_ends_the_listing(node):
 def test_a_listing_is_dropped_if_the_node_has_joined_that_cluster_meanwhile(node):
     reply = Deferred()
     node.view.responders["n2"] = lambda request: reply
-    done = Deferred.fromCoroutine(
-        node.merger.reconcile_with(node.view.replica("n2"), STRANGER, HISTORY)
-    )
+    done = Deferred.fromCoroutine(node.merger.reconcile_with(node.peer, STRANGER, HISTORY))
     node.view.layout = replace(node.view.layout, birth=OTHER_LINEAGE)
     reply.callback(BucketsReply((INTERIM,), True))
     assert now(done)

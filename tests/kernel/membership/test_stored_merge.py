@@ -16,7 +16,7 @@ def test_a_bucket_that_was_created_after_the_verdict_is_reconciled(is_local_esta
     order = 1 if is_local_established else -1
     local, remote = sides[::order]
     node = MergingNode([], [remote])
-    tables = node.view.run(node.merger.read_tables(node.view.replica("n2"), STRANGER))
+    tables = node.view.run(node.merger.read_tables(node.peer, STRANGER))
     now(node.table.merge([local]))
     node.view.run(node.merger.store_merge(Merge(*tables[::order]), STRANGER))
     differences = [("lifecycle", "a", None, None), ("public", None, "read", None)]
