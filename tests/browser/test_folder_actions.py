@@ -184,8 +184,8 @@ def test_a_selected_file_is_checked_after_it_has_left_the_page(store: Store, pag
     for name in "bc":
         store.write("sloppy", f"paged/{name}", "one")
     visit(page, "sloppy/paged/")
-    store.write("sloppy", "paged/a", "one")
     ask_to_delete(page, "paged/c")
+    store.write("sloppy", "paged/a", "one")  # Any earlier, a refresh could drop the selection.
     store.write("sloppy", "paged/c", "theirs")
     click_twice(page, "Delete", "dialog")
     assert ("paged/c 6 B" in page.text("dialog"), page.js("tap.writes")) == (True, 0)
