@@ -37,12 +37,19 @@ window.fetch = async (path, options) => {
   let response;
   try {
     response = await (fails ? Response.json({}, {status: 503}) : realFetch(path, options));
-    if (!path.includes("events")) await response.clone().arrayBuffer();
     return response;
   } finally {
     end(response?.status);
   }
 };
+// Even a body that has arrived can take a busy browser several frames to read.
+for (const name of ["json", "arrayBuffer", "blob"]) {
+  const read = Response.prototype[name];
+  Response.prototype[name] = function () {
+    tap.running += 1;
+    return read.call(this).finally(() => (tap.running -= 1));
+  };
+}
 XMLHttpRequest.prototype.open = function (...given) {
   open.apply(this, (this.given = given));
 };
@@ -52,8 +59,10 @@ XMLHttpRequest.prototype.send = function (body) {
   if (fails) queueMicrotask(() => this.dispatchEvent(new Event("loadend")));
   else send.call(this, body);
 };
+// A closed dialog leaves the page in a later event.
+const isBusy = () => tap.running || document.querySelector("dialog:not([open])");
 window.settle = async () => {
-  for (let quiet = 0; quiet < 2; quiet = tap.running ? 0 : quiet + 1) {
+  for (let quiet = 0; quiet < 2; quiet = isBusy() ? 0 : quiet + 1) {
     await new Promise(requestAnimationFrame);
   }
 };"""
