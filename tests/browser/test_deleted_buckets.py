@@ -12,6 +12,7 @@ def test_a_deleted_bucket_is_restored(show: Open) -> None:
     page.wait_for_text("You can restore the bucket")
     page.write("docs")
     page.click_button("Delete bucket", "dialog")
+    page.wait("!document.querySelector('dialog')")
     page.click_button("Restore", "[aria-label='Deleted buckets']")
     page.click_button("Restore bucket", "dialog")
     page.wait("document.querySelector('.bucket-table')?.textContent.includes('docs')")

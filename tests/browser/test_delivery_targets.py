@@ -34,6 +34,7 @@ def test_webhook_is_added_and_removed_and_mirror_is_probed_first(show: Open) -> 
     page = show(cluster, "settings/photos", width=400)
     press(page, "Webhooks: ")
     fill(page, URL, "", name)
+    page.wait_for_text("Events are sent to webhooks")
     page.wait_for_text("sends its events to the webhook")
     assert (name in page.text("[aria-label=Webhooks]"), "hidden" in page.text()) == (True, False)
 
