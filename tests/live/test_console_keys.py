@@ -25,6 +25,14 @@ PICTURE = (
 )
 SOON_S = 60.0
 ALLOW_ALL = json.dumps(document(allow("*", "*")))
+HOLD_PUBLIC_CHECK = """(real => window.fetch = async (path, options) => {
+  const response = await real(path, options);
+  if (!path.endsWith("objects?limit=1")) return response;
+  const refusal = await response.json();
+  await new Promise(release => Object.assign(window, {release}));
+  return Object.assign(response, {json: async () => refusal});
+})(fetch), null"""
+"""The page learns that a bucket is not public only when `release()` is called."""
 
 
 @pytest_twisted.async_yield_fixture(scope="module")
@@ -243,6 +251,25 @@ async def test_a_public_bucket_can_be_seen_without_a_key(node: Cluster, browser:
     assert "Delete" not in page.text(".selection")
     page.js("location.hash = '#/files/closed/'")
     page.wait("document.querySelector('.login')", SOON_S)
+    page.close()
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_late_refusal_of_the_visitor_does_not_end_a_login(
+    node: Cluster, browser: Browser
+) -> None:
+    key, secret = await make_key(node, "slow", "read")
+    page = browser.open(f"{node.url_for('n1')}/")
+    page.wait("document.querySelector('.login')", SOON_S)
+    page.js(HOLD_PUBLIC_CHECK)
+    page.js("location.hash = '#/files/slow/'")
+    page.wait("Boolean(window.release)", SOON_S)
+    log_in(page, key, secret)
+    page.wait_for_text("a.svg", SOON_S)
+    page.js("release()")
+    page.leave_by("location.reload()")
+    page.wait("document.querySelector('.login, [data-name]')", SOON_S)
+    assert "a.svg" in page.text()
     page.close()
 
 
