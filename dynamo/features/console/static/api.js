@@ -27,6 +27,18 @@ export function onRefusal(listener) {
   refused = listener;
 }
 
+/**
+ * Call this when sending a request. The result takes the request's error, and returns it.
+ * It reports a rejected credential, unless the user has logged in or out meanwhile.
+ */
+export function watchRefusal() {
+  const sentWith = credentials;
+  return error => {
+    if (LOGGED_OUT.has(error.code) && sentWith === credentials) refused(error);
+    return error;
+  };
+}
+
 /** An error response, with a human-readable message. */
 export class ApiError extends Error {
   constructor(status, code, message, retryAfter = null) {
@@ -73,18 +85,17 @@ export async function ask(method, path, {body, headers, signal} = {}) {
 
 /** Send a request and return the response. Throw an `ApiError` if it is not a success. */
 export async function send(method, path, options) {
+  const report = watchRefusal();
   const response = await ask(method, path, options);
   if (response.ok || response.status === 300) return response;
   const told = await response.json().catch(() => null);
-  throw errorOf(response.status, told, response.headers.get("Retry-After"));
+  throw report(errorOf(response.status, told, response.headers.get("Retry-After")));
 }
 
 /** Build the `ApiError` for an error response with the JSON body `told`. */
 export function errorOf(status, told, retryAfter) {
   const text = told?.detail ?? `The node responded with status ${status}.`;
-  const error = new ApiError(status, told?.code ?? told?.error ?? "", text, Number(retryAfter) || null);
-  if (LOGGED_OUT.has(error.code)) refused(error);
-  return error;
+  return new ApiError(status, told?.code ?? told?.error ?? "", text, Number(retryAfter) || null);
 }
 
 /** GET `path` and return the parsed JSON. */

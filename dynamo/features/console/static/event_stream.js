@@ -1,5 +1,5 @@
 // A stream of server-sent events. The browser's own `EventSource` cannot send the user's credential.
-import {ask, errorOf} from "./api.js";
+import {ask, errorOf, watchRefusal} from "./api.js";
 
 const AGAIN_MS = 2000;
 /** The idle timeout. A node sends a heartbeat at least every 20 seconds. */
@@ -30,9 +30,10 @@ export function followEvents(path, handlers, {seen, lost, refused}) {
       try {
         heard();
         const headers = seen.id === null ? {} : {"Last-Event-ID": seen.id};
+        const report = watchRefusal();
         const response = await ask("GET", path, {headers, signal: AbortSignal.any([signal, quiet.signal])});
         if (!response.ok) {
-          errorOf(response.status, await response.json().catch(() => null));
+          report(errorOf(response.status, await response.json().catch(() => null)));
           return signal.aborted || refused();
         }
         // An exception in a handler must not end the stream.

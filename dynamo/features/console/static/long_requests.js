@@ -1,5 +1,5 @@
 // Requests that may take any time, as long as bytes move: uploads, completions, copies and moves.
-import {ApiError, authorized, errorOf} from "./api.js";
+import {ApiError, authorized, errorOf, watchRefusal} from "./api.js";
 
 /** The inactivity timeout of a request. */
 export const SILENCE_MS = 60000;
@@ -36,10 +36,11 @@ export const put = (path, body, headers, signal, progress) => transfer("PUT", pa
 /** POST `value` as JSON to a route that sends spaces while it works, and return its result. */
 export async function postAndWait(path, value, headers, signal) {
   const url = `${path}${path.includes("?") ? "&" : "?"}keepalive=true`;
+  const report = watchRefusal();
   const result = await transfer("POST", url, JSON.stringify(value), {...headers, "Content-Type": "application/json"}, signal);
   if (!result) throw noAnswer();
   // The status was sent before the outcome was known.
-  if (result.code) throw errorOf(result.status, result);
+  if (result.code) throw report(errorOf(result.status, result));
   return result;
 }
 
@@ -49,6 +50,7 @@ const noAnswer = () => new ApiError(0, "no_answer", "The node is not responding.
 function transfer(method, path, body, headers, signal, progress = () => {}) {
   return new Promise((done, fail) => {
     signal.throwIfAborted();
+    const report = watchRefusal();
     const request = new XMLHttpRequest();
     request.open(method, path);
     request.responseType = "json";
@@ -69,7 +71,7 @@ function transfer(method, path, body, headers, signal, progress = () => {}) {
       signal.removeEventListener("abort", abort);
       if (!request.status) fail(signal.reason ?? noAnswer());
       else if (request.status < 300) done(request.response);
-      else fail(errorOf(request.status, request.response, request.getResponseHeader("Retry-After")));
+      else fail(report(errorOf(request.status, request.response, request.getResponseHeader("Retry-After"))));
     };
     signal.addEventListener("abort", abort);
     request.send(body);

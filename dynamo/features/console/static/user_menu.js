@@ -1,6 +1,6 @@
 // The user menu in the header, and the check for public buckets.
 import {html, nothing} from "./vendor/lit-html.js";
-import {ask, pathOf} from "./api.js";
+import {get, pathOf} from "./api.js";
 import {redraw} from "./drawing.js";
 import {menu} from "./menu.js";
 import {logOut, session} from "./session.js";
@@ -12,8 +12,7 @@ const open = new Map();
 export function isPublic(bucket) {
   if (bucket && !open.has(bucket)) {
     open.set(bucket, null);
-    // With `get`, the refusal would end a login that has begun meanwhile.
-    ask("GET", `${pathOf(bucket)}/objects?limit=1`).then(({ok}) => ok, () => false).then(answer => {
+    get(`${pathOf(bucket)}/objects?limit=1`).then(() => true, () => false).then(answer => {
       open.set(bucket, answer);
       redraw();
     });
