@@ -40,6 +40,8 @@ reactor: Any = global_reactor
 START_S = 120.0
 ASK_S = 60.0
 """Both deadlines only detect a hang. They are far above what a busy machine needs."""
+REUSE_S = 30.0
+"""Longest pause after which a client reuses its connections. HAProxy closes them after 60 s."""
 NO_TIMEOUT = {"limits": {"request_timeout": 2 * ASK_S}}
 """Settings with which a request that waits for its timeout fails the test as a hang."""
 SMALL_RING = {"cluster": {"partitions": 32}}
@@ -132,6 +134,7 @@ class Client:
         policy = _SignedBy(ca) if ca else BrowserLikePolicyForHTTPS()
         bound = (source, 0) if source else None
         self._http = HTTPClient(Agent(reactor, policy, ASK_S, bound, self._pool))
+        self._last_request_at = reactor.seconds()
 
     async def ask(
         self,
@@ -153,6 +156,10 @@ class Client:
     async def _exchange(
         self, method: str, url: str, body: bytes | None, headers: Mapping[str, str]
     ) -> Answer:
+        # While a browser test blocks the reactor, the pool cannot notice a closed connection.
+        if reactor.seconds() - self._last_request_at > REUSE_S:
+            self.close()  # Not awaited, because a frozen node would delay it.
+        self._last_request_at = reactor.seconds()
         fields: dict[bytes | str, bytes | str] = {name: headers[name] for name in headers}
         response = await self._http.request(
             method, url, data=body, headers=fields, allow_redirects=False
