@@ -212,13 +212,17 @@ class Console:
         click_twice(self.page, action.confirmation or action.button, within)
 
     def finish(self, action: Action) -> None:
-        """Answer the error that the page shows."""
-        self.page.wait("document.querySelector('.notice.bad:not([hidden]), .tasks .notice')")
-        if self.page.text("dialog h2") == "That failed":
-            click_twice(self.page, "Close", "dialog")
-        if self.page.text(".tasks .notice"):  # The queue also tries again by itself.
+        """Answer the error that the page shows, if the action has not survived it."""
+        # The queue also tries again by itself, so its notice may be gone at a second look.
+        outcome = self.page.wait(
+            "tap.writes ? 'written' : document.querySelector('.tasks .notice') ? 'paused'"
+            " : document.querySelector('.notice.bad:not([hidden])') && 'refused'"
+        )
+        if outcome == "paused":
             self.page.js("document.querySelector('.tasks .notice button')?.click()")
-        else:
+        elif outcome == "refused":
+            if self.page.text("dialog h2") == "That failed":
+                click_twice(self.page, "Close", "dialog")
             self.confirm(action)
 
     def wait_for_one_write(self) -> None:
@@ -273,9 +277,7 @@ def test_an_action_runs_once_whichever_request_fails(console: Console, action: A
         console.confirm(action)
         if failing is not None and not has_failed:
             page.wait("tap.hasFailed")
-            page.wait("tap.writes || document.querySelector('.bad:not([hidden]), .tasks .notice')")
-            if not page.js("tap.writes"):
-                console.finish(action)
+            console.finish(action)
         console.wait_for_one_write()
         assert file.describe() == expected, failing
 
