@@ -129,8 +129,9 @@ async def test_a_paused_join_and_a_decommission_to_its_end(
         other.wait_for_text("Cancel at n3")
         for name in ("n1", "n2"):
             await set_transfer(cluster, name, "resume")
-        page.wait("document.querySelector('h1').innerText === 'n3 has left the cluster.'")
+        # Until the node has ended, a late response can bring back the former page.
         assert await cluster["n3"].ended() == 0
+        page.wait("document.querySelector('h1').innerText === 'n3 has left the cluster.'")
         assert "The other members have all its data." in page.text()
         assert not page.js("document.querySelector('.bad, .work')")
         other.wait("document.querySelector('main > p').innerText.startsWith('n3 has left')")
