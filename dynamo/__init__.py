@@ -4,4 +4,4 @@
 assembles them. docs/internals/architecture.md traces a write and a read through the code.
 """
 
-__version__ = "1.0.0"
+__version__ = "2.0.0"

@@ -37,3 +37,4 @@ def check_rollback(client: NodeClient) -> Iterator[CheckResult]:
             yield CheckResult("note", message, obstacle["remedy"])
         else:
             yield CheckResult("note", f"{message} This is permanent.")
+            break  # The rest only limit a rollback that cannot happen.

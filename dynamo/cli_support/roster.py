@@ -41,14 +41,14 @@ def describe_absence(cluster: Json, name: str) -> str:
     state = "is evicted and down" if is_evicted(cluster, name) else "is down"
     if name in cluster["mismatched"]:
         state = "is running, but it has another cluster secret or CA, or a certificate has expired"
-    elif name in cluster.get("incompatible", ()):
+    elif name in cluster["incompatible"]:
         state = cluster["incompatible"][name]
     return escape_control_chars(f"{name} {state}.")
 
 
 def is_rejected(cluster: Json, name: str) -> bool:
     """Return True if a node runs, but counts as down because of its secret or its release."""
-    return name in cluster["mismatched"] or name in cluster.get("incompatible", ())
+    return name in cluster["mismatched"] or name in cluster["incompatible"]
 
 
 def require_reachable(cluster: Json, name: str) -> None:

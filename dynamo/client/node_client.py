@@ -24,12 +24,7 @@ from dynamo.client.known_members import CachedCluster
 from dynamo.client.login import NO_LOGIN, Login
 from dynamo.client.network_errors import COMMAND_ADVICE, ErrorAdvice, NetworkError, explain_outage
 from dynamo.client.node_list import NodeList, display_url
-from dynamo.client.node_release import (
-    RELEASE_ADVICE,
-    check_access_release,
-    check_bucket_release,
-    check_cluster_release,
-)
+from dynamo.client.node_release import RELEASE_ADVICE, check_cluster_release
 from dynamo.client.queue_wait import CHECK_INTERVAL_S, RequestTimeoutExtender
 from dynamo.text.phrases import escape_control_chars
 
@@ -177,7 +172,6 @@ class NodeClient:
                     response = second_response
         if response.status > 300 and response.status not in (304, *accept):
             failure = self.make_failure(response)
-            check_bucket_release(display_url(self._last_node), f"{method} {target}", failure)
             raise failure if repeat else _add_unknown_outcome_note(failure)
         return response
 
@@ -284,10 +278,6 @@ class NodeClient:
                 detail += f" {self._advice.log_in}"
         if code == "no_such_route" and not message:
             detail += f" {RELEASE_ADVICE}"
-        if code == "bad_body" and _json_field(response, "subject").endswith("raw_prefix"):
-            detail = "The node runs an older release. Upgrade it to grant a raw prefix."
-        if code == "bad_body" and _json_field(response, "subject") == "observe":
-            detail = "The node runs an older release. Upgrade it to make an observer's key."
         status = EXIT_STATUSES.get(response.status, EXIT_FAILURE)
         if code == "digest_mismatch":
             status = EXIT_FAILURE
@@ -373,7 +363,6 @@ class NodeClient:
         response = self.request("GET", "/v1/access", accept=(404,))
         if response.status == 404:
             self.fetch_cluster()  # Its error says what is at this address.
-        check_access_release(display_url(self._last_node), response.json())
         greeting = self.request("GET", "/", headers=_ACCEPT_JSON, accept=(401, 403, 404))
         self.nodes.learn_addresses(response.json(), _json_field(greeting, "cluster_id"))
 

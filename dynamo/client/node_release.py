@@ -1,9 +1,8 @@
 """Refuses a node whose release is not supported, since it might misread a request.
 
-Only the responses from which a command learns the members are checked, so this costs no request.
+Only the response from which a command learns the members is checked, so this costs no request.
 """
 
-import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -12,8 +11,6 @@ from dynamo.text.phrases import escape_control_chars
 from dynamo.text.releases import OLDEST_RELEASE, release_sort_key
 
 RELEASE_ADVICE = f"Check that the node runs release {OLDEST_RELEASE} or later."
-
-_BUCKET_CHANGE = re.compile(r"PATCH /v1/buckets/[^/]+|DELETE /v1/buckets/[^/]+\?recursive=true")
 
 
 class UnsupportedRelease(Failure):
@@ -36,28 +33,3 @@ def check_cluster_release(address: str, cluster: Mapping[str, Any]) -> None:
             release = member.get("version") or ""
             if release_sort_key(release) < release_sort_key(OLDEST_RELEASE):
                 raise UnsupportedRelease(address, release)
-
-
-def check_bucket_release(address: str, request_line: str, failure: Failure) -> None:
-    """Check the node that has refused a request, given as "METHOD TARGET"."""
-    is_unknown = failure.code in ("method_not_allowed", "bad_parameter")
-    if is_unknown and _BUCKET_CHANGE.fullmatch(request_line):
-        raise Failure(
-            f"{address} runs an older release, which changes and deletes buckets in another way. "
-            "The bucket is unchanged. Upgrade the node, or use the client of its release.",
-            ends_all=True,
-        )
-
-
-def check_access_release(address: str, access: Mapping[str, Any]) -> None:
-    """Check the node that has sent this response of `GET /v1/access`.
-
-    A key cannot see the release. A node that passes refuses each parameter that it does not know.
-    """
-    if access.get("key") and "may_create_buckets" not in access:
-        raise UnsupportedRelease(address)
-
-
-def lacks_observers(release: str) -> bool:
-    """Return True if a release is known, and has no keys with `--observe`."""
-    return bool(release) and release_sort_key(release) <= release_sort_key(OLDEST_RELEASE)

@@ -304,7 +304,7 @@ class FeatureServices:
         yield SnapshotHoldApi(SnapshotHoldService(self._kernel)).app
         consent = MergeConsentService(self._kernel.cluster.view)
         yield MergeConflictsApi(self.merge_conflicts, consent, coordinator).app
-        yield RollbackApi(self._kernel, self.access.keys.table).app
+        yield RollbackApi(self._kernel).app
         yield SharedSettingsApi(self.settings.exchange).app
         yield DisksApi(self.disks, self.salvage).app
         yield from self.access.routes()

@@ -2,7 +2,7 @@
 
 import re
 
-OLDEST_RELEASE = "0.13.0"
+OLDEST_RELEASE = "1.0.0"
 """The oldest release that can share a cluster with this one, and that its commands support."""
 
 

@@ -45,12 +45,6 @@ def trace(*requests: Any, **more: Any) -> Reply:
     return Reply(200, {"requests": requests, "cut": False, "silent": [], **more})
 
 
-def test_audit_warns_that_older_nodes_miss_some_matches(store: ScriptedNode) -> None:
-    store.prepare("GET /v1/audit", page(mixed=True), page(mixed=True))
-    assert "older release" in run_command("audit", "--key", "app", url=store.url).stderr
-    assert "older release" not in run_command("audit", url=store.url).stderr
-
-
 def test_audit_reads_all_pages_and_says_what_is_missing(store: ScriptedNode) -> None:
     refused = {**DELETE, "kind": "refusal", "outcome": "refused", "status": 403, "left_out": 3}
     store.prepare(

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.support.scripted_node import Reply, ScriptedNode, problem, run_command
+from tests.support.scripted_node import ScriptedNode, problem, run_command
 
 LATEST = ("bucket", "set", "photos", "--conflicts", "latest")
 
@@ -28,21 +28,6 @@ def test_a_script_that_discards_siblings_needs_yes(store: ScriptedNode) -> None:
     result = run_command(*LATEST, "--yes", "--json", url=store.url)
     assert (result.exit_code, len(store.requests("PATCH"))) == (0, 1)
     assert "siblings" in result.stderr
-
-
-@pytest.mark.parametrize(
-    ("args", "method", "reply"),
-    [
-        ("set photos --n 1", "PATCH", problem(405, "method_not_allowed", "No.")),
-        ("rm photos --yes", "DELETE", problem(400, "bad_parameter", "No.")),
-    ],
-)
-def test_a_node_of_an_earlier_release_is_named_as_the_cause(
-    store: ScriptedNode, args: str, method: str, reply: Reply
-) -> None:
-    store.prepare(f"{method} /v1/buckets/photos", reply)
-    result = run_command("bucket", *args.split(), url=store.url)
-    assert (result.exit_code, "Upgrade the node" in result.stderr) == (1, True)
 
 
 def test_undelete_explains_a_name_in_use(store: ScriptedNode) -> None:

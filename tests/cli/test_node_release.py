@@ -3,14 +3,13 @@
 import pytest
 
 from dynamo.client.known_members import CachedCluster, MemberCache, member_cache_file
-from dynamo.client.login import Login, store_login
 from dynamo.text.releases import OLDEST_RELEASE
-from tests.support.scripted_node import NOW, Reply, ScriptedNode, member, problem, run_command
+from tests.support.scripted_node import NOW, ScriptedNode, member, problem, run_command
 
 
 @pytest.mark.parametrize("line", ["status", "doctor", "wait", "ls", "bucket set photos --r 1"])
 @pytest.mark.parametrize(
-    ("release", "label"), [("0.9.0", "release 0.9.0"), (None, "an unsupported release")]
+    ("release", "label"), [("0.13.0", "release 0.13.0"), (None, "an unsupported release")]
 )
 def test_an_unsupported_node_is_refused(store: ScriptedNode, line, release, label) -> None:
     store.members[0]["version"] = release
@@ -22,7 +21,7 @@ def test_an_unsupported_node_is_refused(store: ScriptedNode, line, release, labe
     assert [request.path for request in store.requests()] == ["/v1/cluster"]
 
 
-@pytest.mark.parametrize("release", [OLDEST_RELEASE, "1.0.0", "1.10.0"])
+@pytest.mark.parametrize("release", [OLDEST_RELEASE, "2.0.0", "10.0.0"])
 def test_only_the_queried_node_must_be_supported(store: ScriptedNode, release: str) -> None:
     store.members[0]["version"] = release
     store.members.append(member("n2", version="0.12.0", liveness="dead"))
@@ -39,14 +38,6 @@ def test_members_that_were_cached_without_the_check_do_not_skip_it(store: Script
     MemberCache(member_cache_file()).remember(store.url, cluster)
     store.members[0]["version"] = "0.12.0"
     assert "runs release 0.12.0" in run_command("ls", url=store.url).stderr
-
-
-def test_a_key_is_refused_by_the_shape_of_its_description(store: ScriptedNode) -> None:
-    store_login(Login(store.url, key="DK1.secret"))
-    store.prepare("GET /v1/access", Reply(200, {"client": "key", "key": {"id": "DK1"}}))
-    result = run_command("bucket", "set", "photos", "--r", "1")
-    assert (result.exit_code, "an unsupported release" in result.stderr) == (1, True)
-    assert store.requests("PUT") == []
 
 
 def test_an_unknown_route_is_an_error_that_names_the_oldest_release(store: ScriptedNode) -> None:

@@ -329,6 +329,19 @@ def test_the_doctor_reports_on_rollbacks_on_request_or_in_a_mixed_cluster(
     assert run_command("doctor", "--rollback", "--json", url=store.url).exit_code == 2
 
 
+def test_the_doctor_gives_no_advice_for_a_release_that_no_rollback_reaches(
+    store: ScriptedNode,
+) -> None:
+    obstacles = [
+        {"needs": needs, "nodes": ["n1"], "reason": "A reason.", "remedy": remedy}
+        for needs, remedy in (("2.0.0", "End it."), ("1.0.0", ""), ("0.4.0", "Purge buckets."))
+    ]
+    report = {"oldest_release": "2.0.0", "obstacles": obstacles, "unchecked": {}, "notes": []}
+    store.prepare("GET /v1/rollback", Reply(200, report))
+    output = run_command("doctor", "--rollback", url=store.url).stdout
+    assert [text in output for text in ("End it.", "permanent", "Purge")] == [True, True, False]
+
+
 def test_the_doctor_compares_clocks(store: ScriptedNode) -> None:
     time = FakeTime()
     assert "ok    The clock agrees with n1." in run_command("doctor", url=store.url).stdout

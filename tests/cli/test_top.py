@@ -47,9 +47,3 @@ def test_trace_shows_the_address_and_user_agent_of_a_stranger_as_text(store: Scr
     store.prepare("GET /v1/trace", trace(RUNNING | stranger))
     result = run_command("trace", "--once", url=store.url)
     assert r'anonymous 192.0.2.7 "a\x9b1m\u001b\""  PutObject' in result.stdout
-
-
-def test_top_says_that_a_node_without_the_route_needs_an_upgrade(store: ScriptedNode) -> None:
-    store.prepare("GET /v1/usage", problem(404, "no_such_route", "No endpoint exists."))
-    result = run_command("top", url=store.url)
-    assert (result.exit_code, "Upgrade it" in result.stderr) == (1, True)

@@ -101,10 +101,6 @@ class Upgrade:
         found = await self.ask(200, node, "GET", path)
         return {"X-Dynamo-Context": found.headers["x-dynamo-context"]}
 
-    async def has_patch(self, node: str) -> bool:
-        """Return True if a node changes buckets by PATCH, and deletes them by `recursive`."""
-        return (await self.cluster.ask(node, "PATCH", "/v1/buckets/none")).status != 405
-
     async def change_buckets(self) -> None:
         """Make a bucket through each node, and change and delete it through the others."""
         names = list(self.cluster.nodes)
@@ -113,12 +109,10 @@ class Upgrade:
             await self.ask(201, first, "PUT", path)
             for r, node in enumerate(names):
                 change = b'{"r": %d}' % (1 + r % 3)
-                method = "PATCH" if await self.has_patch(node) else "PUT"
-                await self.ask(200, node, method, path, change)
+                await self.ask(200, node, "PATCH", path, change)
                 for other in names:
                     assert (await self.ask(200, other, "GET", path)).json()["r"] == 1 + r % 3
-            query = "?recursive=true" * await self.has_patch(names[0])
-            await self.ask(204, names[0], "DELETE", path + query)
+            await self.ask(204, names[0], "DELETE", f"{path}?recursive=true")
             await self.ask(404, first, "GET", path)
 
     async def use_conditions(self, release: Release) -> None:
@@ -143,14 +137,14 @@ class Upgrade:
             node = names[number % len(names)]
             await self.ask(200, node, "PUT", path, body, {"X-Dynamo-Context": context})
 
-    async def describe_answers(self, node: str) -> set[str]:
+    async def describe_answers(self, node: str, release: Release = LAST) -> set[str]:
         """Return a line for the status, each header and each field of the answers to `REQUESTS`."""
         found = set()
         for number, (method, path, body, headers) in enumerate(REQUESTS):
             if method == "POST":
                 headers = {"Content-Type": "application/x-www-form-urlencoded"}
             deletes_bucket = (method, path) == ("DELETE", "/v1/buckets/asked")
-            query = "?recursive=true" * (deletes_bucket and await self.has_patch(node))
+            query = "?recursive=true" if deletes_bucket and release.is_at_least("1.0.0") else ""
             answer = await self.cluster.ask(node, method, path + query, body, headers)
             parts = [str(answer.status), *answer.headers]
             if "json" in answer.headers.get("content-type", "") and method != "HEAD":
@@ -272,7 +266,7 @@ async def test_files_tokens_and_responses_survive_an_upgrade_of_all_nodes_at_onc
 ) -> None:
     async with running(tmp_path, release.code) as upgrade:
         cluster = upgrade.cluster
-        before = await upgrade.describe_answers("n1")
+        before = await upgrade.describe_answers("n1", release)
         await upgrade.use_conditions(release)
         await upgrade.load.stop()
         for node in cluster.nodes.values():

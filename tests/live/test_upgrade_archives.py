@@ -137,7 +137,7 @@ async def undelete_bucket(deployment):
 
 
 async def restore_set_aside_file(deployment):
-    await run(deployment.main, "aside", "restore", "n3")
+    await run(deployment.main, "aside", "restore", "n3", "--yes")
     await check_file(deployment.main, SET_ASIDE, make_body(SIZES["chunk"]))
 
 

@@ -11,13 +11,14 @@ from twisted.internet.threads import deferToThread
 
 from dynamo.kernel.wire.protocol import UPGRADE_ADVICE
 from tests.support.processes import ROOT, Cluster, Process, until
-from tests.support.releases import BY_NAME, LAST, Release, old_nodes
+from tests.support.releases import BY_NAME, LAST, RELEASES, Release, old_nodes
 from tests.support.scripted_node import run_command
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
-TOO_OLD = BY_NAME["0.12.0"]
+TOO_OLD = RELEASES[-2]
 FILES = "/v1/buckets/files/objects"
+SOLE_REPLICAS = [f"sole-{number}" for number in range(48)]
 
 
 class MixedCluster(Cluster):
@@ -56,6 +57,20 @@ class MixedCluster(Cluster):
                 assert answer.status == (200 if body else 404), (name, key, answer)
                 assert body in (None, answer.body)
             assert (await self.ask(name, "GET", FILES)).status == 200
+
+    async def write_sole_replicas(self) -> None:
+        """Store files with one replica. The last node gets some of them."""
+        properties = b'{"n": 1, "quorum": "strict"}'
+        assert (await self.ask("n1", "PUT", "/v1/buckets/one", properties)).status == 201
+        for key in SOLE_REPLICAS:
+            answer = await self.ask("n1", "PUT", f"/v1/buckets/one/objects/{key}", key.encode())
+            assert answer.status == 200, answer
+        assert _holds(self["n4"], b"sole-")
+
+    async def check_sole_replicas(self) -> None:
+        for key in SOLE_REPLICAS:
+            answer = await self.ask("n1", "GET", f"/v1/buckets/one/objects/{key}")
+            assert answer.body == key.encode(), answer
 
     async def reports(self, name: str, path: str, text: str) -> None:
         async def look() -> bool:
@@ -98,6 +113,7 @@ async def test_a_forgotten_node_keeps_no_other_from_serving_and_joins_once_upgra
 ) -> None:
     upgraded = ("n1", "n2", "n3")
     async with old_cluster(tmp_path, release) as cluster:
+        await cluster.write_sole_replicas()
         await cluster.stop("n1")
         await cluster.sees("n4", "n1", "left", "dead")
         await cluster.write("n4", "missed")
@@ -125,6 +141,7 @@ async def test_a_forgotten_node_keeps_no_other_from_serving_and_joins_once_upgra
         await cluster.restart(None, "n4")
         await cluster.together()
         await cluster.no_hints()
+        await cluster.check_sole_replicas()
         await cluster.check(*cluster.nodes)
 
 
@@ -136,7 +153,7 @@ def _holds(node: Process, text: bytes) -> bool:
 async def test_a_node_that_skips_a_release_harms_no_other(tmp_path: Path) -> None:
     async with old_cluster(tmp_path, TOO_OLD) as cluster:
         await cluster.restart(None, "n1")
-        await cluster.reports("n1", "/readyz", "runs release 0.12.0, which is too old")
+        await cluster.reports("n1", "/readyz", f"runs release {TOO_OLD.name}, which is too old")
         await cluster.sees("n2", "n1", "left")
         status = await deferToThread(run_command, "status", url=cluster["n1"].url)
         assert status.exit_code != 0
@@ -151,7 +168,7 @@ async def test_a_node_that_skips_a_release_harms_no_other(tmp_path: Path) -> Non
             await cluster.together()
         await cluster.restart(None, "n1")
         await cluster.together("n1", "n2", "n3")
-        await cluster.reports("n1", "/v1/problems", "n4 runs release 0.12.0")
+        await cluster.reports("n1", "/v1/problems", f"n4 runs release {TOO_OLD.name}")
         await cluster.check("n1", "n2", "n3")
         await cluster.write("n1", "beside")
 

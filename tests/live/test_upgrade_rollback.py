@@ -102,7 +102,7 @@ async def test_policies_a_retained_bucket_and_a_backup_survive_an_upgrade(tmp_pa
             await require(cluster, "PUT", f"/v1/buckets/{name}", None, owner)
         for path in ("photos/objects/public", "photos/objects/private", "logs/objects/key"):
             await require(cluster, "PUT", f"/v1/buckets/{path}", b"content", owner)
-        await require(cluster, "DELETE", "/v1/buckets/logs", None, owner)
+        await require(cluster, "DELETE", "/v1/buckets/logs?recursive=true", None, owner)
         await backup(old, cluster, "make")
 
         for name in cluster.nodes:

@@ -106,6 +106,7 @@ RELEASES = (
     Release("0.11.0", "17974e9045c416382e9cf61ab1be419b0fc33b6a"),
     Release("0.12.0", "c2af965f82c060120024b7aa95eda79409897019"),
     Release("0.13.0", "de28d214c71e240486c39c1292a5eed6f6e7c7de"),
+    Release("1.0.0", "f783285b0952def3a6c01237136469652f29d6ab"),
 )
 BY_NAME = {release.name: release for release in RELEASES}
 LAST = RELEASES[-1]

@@ -2,5 +2,5 @@ apiVersion: v2
 name: dynamo
 description: A leaderless, S3-compatible object store
 type: application
-version: 1.0.0
-appVersion: 1.0.0
+version: 2.0.0
+appVersion: 2.0.0

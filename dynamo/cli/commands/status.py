@@ -189,7 +189,7 @@ def _find_excluded_states(
     causes = _label_nodes(problems, _CUT_OFF_STATES)
     if cluster["node"] in causes:
         return {member["name"]: "unknown" for member in members} | causes
-    states = causes | dict.fromkeys(cluster.get("incompatible", ()), "release refused")
+    states = causes | dict.fromkeys(cluster["incompatible"], "release refused")
     for member in members:
         if is_evicted(cluster, name := member["name"]):
             state = "up" if is_running(member) else "down"

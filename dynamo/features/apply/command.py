@@ -18,7 +18,6 @@ from dynamo.client.node_client import NodeClient
 from dynamo.features.apply.cluster import check_steps, read_state, read_whole_state, send_step
 from dynamo.features.apply.rules.declaration import Declaration, parse_declaration
 from dynamo.features.apply.rules.export import export_state
-from dynamo.features.apply.rules.key_plan import OLD_NODE_ADVICE
 from dynamo.features.apply.rules.leftovers import review_shared_access
 from dynamo.features.apply.rules.plan import make_plan
 from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Plan, Step
@@ -230,8 +229,6 @@ class _Run:
         state = read_state(client, self.declaration, self.session.timing.wall())
         plan = make_plan(self.declaration, state, force=self.force)
         if self.check:
-            if not state.shows_observers:
-                raise Failure(f"This node is too old for --check. {OLD_NODE_ADVICE}")
             plan.warnings += review_shared_access(self.declaration, state)
         if not plan.blockers:
             check_steps(client, plan)

@@ -190,7 +190,6 @@ class _SetAsideFileLister:
         self.members = find_processes(self.client.fetch_cluster().json(), name)
         self._outages: dict[str, str] = {}
         self._targets: Json = {}
-        self._knows_targets = True
 
     def fetch_page(self, member: str, position: dict[str, str]) -> NodeAnswer:
         return self.client.request("GET", "/v1/aside", {"member": member, **position})
@@ -215,19 +214,13 @@ class _SetAsideFileLister:
                 fetch = partial(self.fetch_page, member)
                 for page in paginate(fetch, parameter="cursor", field="cursor"):
                     listing = page.json()
-                    self._knows_targets &= "targets" in listing
-                    self._targets |= listing.get("targets", {})
+                    self._targets |= listing["targets"]
                     for file in listing["files"]:
                         if f"{file['bucket']}/{file['key']}".startswith(prefix):
                             yield {"member": member, **file}
 
     def describe_target(self, bucket: str) -> str:
         """Say whose bucket would receive the listed files of a deleted bucket of this name."""
-        if not self._knows_targets:
-            raise Failure(
-                f"The node that answered cannot say whose bucket {escape_control_chars(bucket)} "
-                "is, so nothing was restored. Upgrade it, or send the command to an upgraded node."
-            )
         if (target := self._targets.get(bucket)) is None:
             return f"The bucket {bucket} does not exist. Create it first."
         owner = f"the access key {target['owner']}" if target["owner"] else "no access key"

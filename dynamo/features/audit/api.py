@@ -9,7 +9,7 @@ import msgspec
 
 from dynamo.errors import BadRequest, NoSuchBucket
 from dynamo.features.audit.filters import BadTime, normalize_path, read_period
-from dynamo.features.audit.messages import SEARCHES_ALL_NAMES, AuditReply, AuditSearch
+from dynamo.features.audit.messages import AuditReply, AuditSearch
 from dynamo.features.audit.rules import (
     DELETE_KINDS,
     NUMBER_MAX,
@@ -123,8 +123,7 @@ class _AuditPageJson(msgspec.Struct):
     """The permanent gaps that can affect the searched period."""
 
     mixed: bool
-    """True while a node runs an older release. A search of its log finds no changes of a key, no
-    attempts with a key's id, and no move by its new name."""
+    """Always false, because all members search alike."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -208,7 +207,7 @@ class AuditApi:
             evictions,
             _list_logs(replies),
             _list_gaps(replies, silent_nodes, query.least),
-            not coordinator.view.protocol.all_support(SEARCHES_ALL_NAMES),
+            mixed=False,
         )
 
 

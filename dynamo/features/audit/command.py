@@ -31,10 +31,6 @@ PAGE_SIZE = 1000
 COLUMNS = ("TIME", "BY", "ACTION", "TARGET", "FROM", "NODE")
 
 _WHOLE_LOG = "/v1/audit"
-_MIXED_WARNING = (
-    "Some nodes run an older release. In their logs, this search finds no changes of a key, no "
-    "attempts with its ID, and no move by its new name."
-)
 _OUTCOMES = {"refused": ": refused", "unknown": ": outcome unknown"}
 _KINDS = {"expiry": "expiries", "request": "requests and new or extended locks"}
 _GAPS = {
@@ -134,8 +130,6 @@ def command(
             click.echo(f"No matching entries.{advice}", err=True)
         for note in _list_notes(entries, page, period_start, now):
             click.echo(note, err=True)
-    if (key or target) and page.get("mixed", True):
-        warn(_MIXED_WARNING)
     _warn_of_gaps(page["gaps"], period_start, now)
     # An owner may not ask which nodes are evicted.
     _report_silent_nodes(session, silent_nodes, query.get("since", "") * (route == _WHOLE_LOG))
@@ -162,8 +156,6 @@ def _request_page(client: NodeClient, route: str, params: dict[str, str]) -> Nod
                 "This key may not read the audit entries of that bucket. That needs the owner's "
                 "permission, a key with `--observe`, or the admin token."
             )
-        elif failure.code == "no_such_route":
-            failure.message = "The node runs an older release. Upgrade it, or use the admin token."
         raise
 
 

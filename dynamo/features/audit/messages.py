@@ -4,9 +4,6 @@ from dynamo.features.audit.coverage import LogCoverage
 from dynamo.features.audit.rules import AuditEntry, AuditQuery, Kind
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
 
-SEARCHES_ALL_NAMES = 15
-"""The protocol version from which members find claimed keys, changed keys and a move's new name."""
-
 
 class AuditReply(PeerReply, frozen=True, tag=120):
     entries: list[AuditEntry]

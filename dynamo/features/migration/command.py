@@ -149,11 +149,6 @@ def _connect(
 
 def _migrate(session: Session, run: MigrationRun, choices: _Choices) -> None:
     context = run.context
-    if older_nodes := context.target.list_older_nodes():
-        message = summary.explain_older_nodes(older_nodes)
-        if choices.finish:
-            raise Failure(f"{message} Nothing was changed.")
-        run.store_report.warn(message)
     run.select_buckets()
     if not context.store.identity.is_minio:
         run.store_report.warn(summary.OTHER_STORE)
@@ -216,8 +211,6 @@ def _abandon(
         raise Failure(
             f"There is no unfinished migration{subject}{url and f' from {url}'}.", EXIT_NOT_FOUND
         )
-    if older_nodes := target.list_older_nodes():
-        raise Failure(f"{summary.explain_older_nodes(older_nodes)} Nothing was changed.")
     chosen_names = sorted(set(names) or unfinished_names)
     listed_names = escape_control_chars(format_names(chosen_names))
     if not choices.dry_run:

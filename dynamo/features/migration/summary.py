@@ -28,13 +28,6 @@ _COUNTS = (
 )
 
 
-def explain_older_nodes(names: list[str]) -> str:
-    return (
-        f"Upgrade {escape_control_chars(format_names(names))} before the migration ends. An older "
-        "release would let public ACLs publish files that were private in the source."
-    )
-
-
 def make_question(run: MigrationRun) -> str:
     """Return the question before a run that begins or finishes a migration, and otherwise ""."""
     names = [sync.name for sync in run.syncs]

@@ -34,10 +34,6 @@ class IncompatibleMessage(Exception):
         )
 
 
-class UnknownEncoding(IncompatibleMessage):
-    """A message is not JSON."""
-
-
 def encode(message: Order | Report) -> bytes:
     # Unlike msgspec, `json` preserves paths and variables that are not valid UTF-8.
     content = {"version": VERSION, "type": type(message).__name__, "fields": message}
@@ -60,10 +56,7 @@ def _to_json(value: Any) -> object:
 
 def decode(data: bytes) -> Any:
     """Return a message, or None if its type is unknown. Raises `IncompatibleMessage`."""
-    try:
-        content = json.loads(data)
-    except ValueError:
-        raise UnknownEncoding("its messages are not JSON") from None
+    content = json.loads(data)
     if content["version"] != VERSION and content["type"] != CannotStart.__name__:
         raise IncompatibleMessage(f"message version {content['version']} instead of {VERSION}")
     type_name = content["type"]

@@ -1,7 +1,6 @@
 """A worker's end of the pipes to its supervisor."""
 
 import os
-import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import NoReturn
@@ -21,8 +20,6 @@ class SupervisorLink:
         for content in self._frames.feed(data):
             try:
                 command = supervisor_codec.decode(content)
-            except supervisor_codec.UnknownEncoding as error:
-                sys.exit(str(error))  # It could not read a report, but it logs standard error.
             except supervisor_codec.IncompatibleMessage as error:
                 self.refuse_start(str(error))
             if command is not None:

@@ -4,7 +4,7 @@ import click
 
 from dynamo.cli_support.option_types import DURATION
 from dynamo.cli_support.session import Session, with_cluster
-from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
+from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeAnswer
 from dynamo.text.phrases import render_local_time
 
@@ -40,11 +40,7 @@ def resume(session: Session) -> None:
 
 def _set_pause(session: Session, seconds: int) -> NodeAnswer:
     client = session.client()
-    response = client.request(
-        "PUT", "/v1/rebuild/pause", body={"seconds": seconds}, accept=(400, 404)
-    )
-    if response.status == 404:
-        raise Failure("This node runs a release without automatic rebuilds.", EXIT_NOT_FOUND)
+    response = client.request("PUT", "/v1/rebuild/pause", body={"seconds": seconds}, accept=(400,))
     if response.status == 400:
         raise Failure("A pause lasts at most a week. Repeat the command to extend it.", EXIT_USAGE)
     return response

@@ -5,9 +5,7 @@ from collections.abc import Mapping
 import attrs
 import msgspec
 
-from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.rollback.messages import ObstaclesRead, ObstaclesReply, RollbackObstacle
-from dynamo.features.rollback.service import list_notes
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
@@ -16,7 +14,7 @@ from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.replica.fan_out import query_members
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
-from dynamo.text.releases import release_sort_key
+from dynamo.text.releases import OLDEST_RELEASE, release_sort_key
 
 TIMEOUT_S = 5.0
 
@@ -46,7 +44,6 @@ class _RollbackJson(msgspec.Struct):
 @attrs.define(eq=False)
 class RollbackApi:
     kernel: Kernel
-    keys: AccessTable
 
     app = ApiRoutes()
 
@@ -67,15 +64,16 @@ class RollbackApi:
         }
         obstacles = _merge_obstacles(replies)
         oldest_release = None if unchecked else obstacles[0].needs
-        notes = list_notes(self.keys)
-        return json_response(_RollbackJson(oldest_release, obstacles, unchecked, notes))
+        return json_response(_RollbackJson(oldest_release, obstacles, unchecked, notes=[]))
 
 
 def _merge_obstacles(replies: Mapping[str, ObstaclesReply]) -> list[_ReportedObstacle]:
+    """Leave out obstacles to releases that no rollback can reach from this one."""
     hosts: dict[RollbackObstacle, set[str]] = {}
     for name in sorted(replies):
         for obstacle in replies[name].obstacles:
-            hosts.setdefault(obstacle, set()).add(host_of(name))
+            if release_sort_key(obstacle.needs) >= release_sort_key(OLDEST_RELEASE):
+                hosts.setdefault(obstacle, set()).add(host_of(name))
     return [
         _ReportedObstacle(**msgspec.structs.asdict(obstacle), nodes=sorted(hosts[obstacle]))
         for obstacle in sorted(

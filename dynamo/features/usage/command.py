@@ -9,7 +9,6 @@ import click
 
 from dynamo.cli_support.session import Session, with_cluster
 from dynamo.cli_support.terminal import print_message, print_table
-from dynamo.client.failure import Failure
 from dynamo.features.usage.rules import (
     ADMIN,
     ANONYMOUS,
@@ -52,9 +51,7 @@ def command(session: Session, once: bool) -> None:
     """
     client = session.client()
     while True:
-        response = client.request("GET", "/v1/usage", accept=(404,))
-        if response.status == 404:
-            raise Failure("This node is too old to count. Upgrade it, or ask another with --node.")
+        response = client.request("GET", "/v1/usage")
         usage = response.json()
         remarks = _list_remarks(usage)
         if session.as_json:

@@ -3,9 +3,6 @@
 from dynamo.features.usage.rules import Rows
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
 
-COUNTS_USAGE = 15
-"""The protocol version from which members count."""
-
 
 class UsageReply(PeerReply, frozen=True, tag=125):
     keys: Rows
@@ -18,7 +15,6 @@ class UsageRead(PeerRequest[UsageReply], frozen=True, tag=125):
     """Ask a member for the counts of its last minutes."""
 
     lane = RELAYS
-    since = COUNTS_USAGE
 
     limit: int
     """The most keys, and the most buckets, to report separately."""
@@ -35,7 +31,6 @@ class UsageHistoryRead(PeerRequest[UsageHistoryReply], frozen=True, tag=126):
     """Ask a member how the counts of some keys and buckets are spread over time."""
 
     lane = RELAYS
-    since = COUNTS_USAGE
 
     keys: list[str]
     buckets: list[str]

@@ -11,10 +11,10 @@ from dynamo.text.releases import OLDEST_RELEASE
 UNKNOWN = 0
 """Placeholder for a member that has not advertised its protocol version yet."""
 
-OLDEST = 14
+OLDEST = 15
 """The protocol version of `OLDEST_RELEASE`, the oldest with which this one shares a cluster."""
 
-NEWEST = 15
+NEWEST = 16
 """The protocol version of this release."""
 
 UNVERSIONED = 2

@@ -192,7 +192,7 @@ def test_a_store_whose_release_is_too_old_stays_apart_until_its_upgrade(store):
     for command in ("merge", "merge --keep n1 --yes", "doctor"):
         result = store.dynamo(command)
         assert result.exit_code != 0
-        assert "n4 runs release 0.13, which is too old" in " ".join(result.output.split())
+        assert "n4 runs release 0.14, which is too old" in " ".join(result.output.split())
     assert table.digest() == digest
     assert store.cluster.nodes["n1"].view.joined
     store.cluster.start("n4", "n1", **WITH_KEYS)

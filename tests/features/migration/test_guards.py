@@ -1,8 +1,5 @@
 """The rules that decide who may write, and which source may continue."""
 
-import json
-from types import SimpleNamespace
-
 import pytest
 
 from dynamo.errors import BucketMigrating, MigrationRunEnded
@@ -126,28 +123,3 @@ def test_a_setting_follows_the_source_unless_it_was_set_here(name, here, copied,
 def test_only_a_policy_may_differ_in_its_formatting(name, there, is_conflict):
     properties = BucketProperties().with_documents(1, {name: '{"a": 1}'})
     assert choose_settings(properties, {}, {name: there}) == ({}, {}, [name] * is_conflict)
-
-
-@pytest.mark.parametrize(
-    ("release", "liveness", "blocks"),
-    [("0.13.0", "alive", True), ("0.13.0", "dead", False), (None, "alive", False)],
-)
-@pytest.mark.parametrize("ending", ["--finish --accept-loss", "--abandon"])
-def test_the_end_waits_for_the_upgrade_of_each_node(plain, release, liveness, blocks, ending):
-    send = plain.operator.send
-
-    def add_member(method, path, body, headers):
-        answer = send(method, path, body, headers)
-        if path != "/v1/cluster":
-            return answer
-        cluster = json.loads(answer.body)
-        fields = {"name": "old", "version": release, "liveness": liveness}
-        cluster["members"].append(cluster["members"][0] | fields)
-        return SimpleNamespace(status=200, body=json.dumps(cluster).encode())
-
-    plain.operator.send = add_member
-    plain.minio.put("box/a", b"1")
-    assert ("Upgrade old before the migration ends" in plain.run()) == blocks
-    plain.assert_equal()
-    plain.run(ending, status=int(blocks))
-    assert plain.bucket().put("new", b"1").status == (409 if blocks else 200)

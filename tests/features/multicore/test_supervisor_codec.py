@@ -1,7 +1,6 @@
 """Supervisor messages survive their encoding, also between releases."""
 
 import json
-import pickle
 from pathlib import Path
 
 import pytest
@@ -16,7 +15,6 @@ from dynamo.features.multicore.supervisor_codec import (
     encode,
     frame,
 )
-from dynamo.features.multicore.supervisor_link import SupervisorLink
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 
@@ -80,9 +78,3 @@ def test_default_settings_are_omitted_and_unknown_ones_refused(commands):
     config["limits"] = {"added_later": 1}
     with pytest.raises(IncompatibleMessage, match="added_later"):
         decode(json.dumps(content).encode())
-
-
-def test_a_worker_asks_for_a_restart_if_its_supervisor_sends_pickles():
-    link = SupervisorLink()
-    with pytest.raises(SystemExit, match=r"not JSON\)\. Restart the node"):
-        list(link.feed(frame(pickle.dumps("Start"))))

@@ -34,16 +34,15 @@ def test_every_member_reports_one_permanent_obstacle():
     }
 
 
-def test_the_newest_release_that_any_member_needs_counts():
+def test_the_newest_needed_release_counts_and_unreachable_ones_are_left_out():
     s3 = S3Cluster()
-    obstacles = [RollbackObstacle("code", needs, "A reason.") for needs in ("0.9.0", "1.1.0")]
+    obstacles = [RollbackObstacle("code", needs, "A reason.") for needs in ("0.13.0", "10.1.0")]
     make_n2_reply(s3, ObstaclesReply(obstacles))
     report = read_report(s3)
-    assert report["oldest_release"] == "1.1.0"
+    assert report["oldest_release"] == "10.1.0"
     assert [(each["needs"], each["nodes"]) for each in report["obstacles"]] == [
-        ("1.1.0", ["n2"]),
+        ("10.1.0", ["n2"]),
         (OLDEST_RELEASE, ["n1", "n3"]),
-        ("0.9.0", ["n2"]),
     ]
 
 

@@ -68,7 +68,7 @@ def test_a_node_among_older_ones_withdraws_and_leaves_them_unharmed() -> None:
     assert not n3.view.joined
     reason = n3.view.not_joined_reason()
     assert "most of the cluster: n1 and n2." in reason
-    assert "runs release 0.13, which is too old" in reason
+    assert "runs release 0.14, which is too old" in reason
     assert UPGRADE_ADVICE in reason
     assert cluster.nodes["n1"].liveness()["n3"] == "left"
     n3.view.handshakes.update_member(n3.view.record("n1"), appeared=True)

@@ -169,24 +169,37 @@ class Contents:
         await until(is_purged, "the tombstones are purged")
 
     async def _set_a_file_aside(self) -> None:
-        """Restore n3 to before a delete of release 0.7.0, which keeps no journal of deletes."""
+        """Restore n3 to before a deletion that it must not simply repeat.
+
+        That is the purge of the bucket. Releases that can still share a cluster with 0.7.0 get a
+        delete of that release instead, which keeps no journal of deletes.
+        """
 
         async def is_set_aside() -> bool:
             return bool((await self._administer("GET", "/v1/aside?member=n3"))["files"])
+
+        async def has_freed_file() -> bool:
+            return (await self._cluster.members("n3"))["n3"]["objects"] == 0
 
         node, code = self._cluster["n3"], self._deployment.release.code
         await self._require("PUT", "/v1/buckets/restored", STRICT)
         await self._require("PUT", f"{SET_ASIDE}?w=3", make_body(SIZES["chunk"]))
         await stop(node)
         snapshot = shutil.copytree(node.data_dir, node.data_dir.with_suffix(".snapshot"))
-        await self._restart(BY_NAME["0.7.0"].code, "n3", "n2", "n1")
-        await self._purge(SET_ASIDE)
-        await self._restart(code, "n1", "n2")
+        if self._has("1.0.0"):
+            await self._restart(code, "n3")
+            await self._require("DELETE", "/v1/buckets/restored?purge=true")
+            await until(has_freed_file, "n3 has freed the purged bucket")
+        else:
+            await self._restart(BY_NAME["0.7.0"].code, "n3", "n2", "n1")
+            await self._purge(SET_ASIDE)
+            await self._restart(code, "n1", "n2")
         await stop(node)
         shutil.rmtree(node.data_dir)
         snapshot.rename(node.data_dir)
         await self._restart(code, "n3")
         await until(is_set_aside, "n3 has set the deleted file aside")
+        await self._require("PUT", "/v1/buckets/restored", STRICT)
         self._expect(SET_ASIDE, 404)
 
     async def _add_files(self) -> None:
@@ -254,7 +267,7 @@ class Contents:
         await self._configure("/site", "cors", "https://example.com")
         await self._configure("/site", "lifecycle", "tmp/")
         await self._configure("/site", "tagging", "v")
-        method = "PATCH" if await self._has_patch() else "PUT"
+        method = "PATCH" if self._has("1.0.0") else "PUT"
         await self._require(method, "/v1/buckets/one", {"public": "read", "max_bytes": 10**9})
         grant = f"/v1/buckets/site/keys/{await self._add_key('guest')}"
         await self._administer("PUT", grant, {"right": "read"})
@@ -267,8 +280,7 @@ class Contents:
         if self._has("0.4.0"):
             await self._configure("/site", "website", "index.html")
             grant = f"/v1/keys/{await self._add_key('auditor')}/rights"
-            needs_opt_in = self._has("0.13.0") and self._deployment.release.name != "0.13.0"
-            opt_in = {"raw_prefix": True} if needs_opt_in else {}
+            opt_in = {"raw_prefix": True} if self._has("1.0.0") else {}
             await self._administer("PUT", grant, {"right": "read", "prefix": "sm", **opt_in})
             self._expect("/sealed/small", b"secret", user="auditor")
             self._expect("/sealed/chunk", 403, user="auditor")
@@ -422,12 +434,8 @@ class Contents:
         await self._require("DELETE", f"{CODED}-deleted")
         self._expect(f"{CODED}-deleted", 404)
 
-    async def _has_patch(self) -> bool:
-        """Return True if the release changes buckets by PATCH, and deletes them by `recursive`."""
-        return (await self._send("PATCH", "/v1/buckets/one", {"dry_run": True})).status != 405
-
     async def _delete_buckets(self) -> None:
-        query = "?recursive=true" * await self._has_patch()
+        query = "?recursive=true" if self._has("1.0.0") else ""
         for name in ("retained", "undeleted"):
             await self._require("PUT", f"/{name}")
             await self._require("PUT", f"/{name}/file", b"content")

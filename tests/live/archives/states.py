@@ -35,7 +35,7 @@ class State:
     """`write` runs the release. `open` runs this one, and ends with `complete`."""
 
     RELEASES: ClassVar[tuple[str, ...]]
-    """The oldest release that has the state, those that changed how it is stored, and 0.12.0."""
+    """The oldest release that has the state, those that changed its format, and later ones."""
     NAMES: ClassVar[tuple[str, ...]] = ("n1", "n2", "n3")
     SETTINGS: ClassVar[dict[str, Any]] = {}
 
@@ -195,7 +195,7 @@ class State:
 class RingChange(State):
     """n4 is joining, and waits for the files of which n3 has the only replica."""
 
-    RELEASES = ("first", "0.1.0", "0.4.0", "0.7.0", "0.8.0", "0.12.0")
+    RELEASES = ("first", "0.1.0", "0.4.0", "0.7.0", "0.8.0", "0.12.0", "1.0.0")
     NAMES = ("n1", "n2", "n3", "n4")
     SETTINGS: ClassVar = {"cluster": {"partitions": 16}}
     SOLE_REPLICAS = tuple(f"/v1/buckets/one/objects/{number}" for number in range(48))
@@ -237,7 +237,7 @@ class RingChange(State):
 class Eviction(State):
     """n4 is evicted. It has files that were deleted meanwhile, and whose tombstones are purged."""
 
-    RELEASES = ("0.7.0", "0.8.0", "0.12.0")
+    RELEASES = ("0.7.0", "0.8.0", "0.12.0", "1.0.0")
     NAMES = ("n1", "n2", "n3", "n4")
 
     async def arrange(self) -> None:
@@ -271,7 +271,7 @@ class Eviction(State):
 class Rotation(State):
     """One rotation of the secret has ended, and a second waits for n3."""
 
-    RELEASES = ("0.4.0", "0.5.0", "0.9.0", "0.12.0")
+    RELEASES = ("0.4.0", "0.5.0", "0.9.0", "0.12.0", "1.0.0")
     SETTINGS: ClassVar = {"access": "keys"}
     SEALED = "/strict/sealed"
 
@@ -321,7 +321,7 @@ class Rotation(State):
 class Merge(State):
     """n2 was a cluster of its own, with buckets of the same names, and has merged with the rest."""
 
-    RELEASES = ("0.1.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0")
+    RELEASES = ("0.1.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0", "0.12.0", "1.0.0")
 
     async def arrange(self) -> None:
         async def consent() -> bool:

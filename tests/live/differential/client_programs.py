@@ -125,13 +125,8 @@ def merge_in_threads(client):
 def delete_a_bucket(client):
     client.create_bucket("scratch", quorum="strict")
     client.put("scratch", "file", b"text")
-    refusal = None
-    try:
-        client.delete_bucket("scratch")
-    except Failure as failure:
-        refusal = failure.code
-    status = client.request("GET", "/v1/buckets/scratch", accept=(404,)).status
-    return {"refusal": refusal, "is_kept": status == 200}
+    client.delete_bucket("scratch")
+    return client.request("GET", "/v1/buckets/scratch", accept=(404,)).status
 
 
 def main():

@@ -10,7 +10,7 @@ import attrs
 
 from tests.live.differential.outcomes import Outcome
 
-RELEASE = "0.13.0"
+RELEASE = "1.0.0"
 
 
 @attrs.frozen

@@ -123,9 +123,3 @@ OPERATIONS |= {
     for name in ("GetObject", "PutObject", "DeleteObject", "UploadPart", "v1-get", "v1-put")
 }
 OPERATIONS["anonymous-ListObjectsV2"] = evolve(OPERATIONS["ListObjectsV2"], credentials="none")
-
-OLD_SPELLINGS = {
-    "v1-publish": evolve(OPERATIONS["v1-publish"], method="PUT"),
-    "v1-delete-bucket": evolve(OPERATIONS["v1-delete-bucket"], query=()),
-}
-"""The requests for these operations before 1.0.0. Every build gets them unchanged."""

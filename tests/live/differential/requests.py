@@ -7,7 +7,7 @@ from attrs import evolve
 
 from tests.live.differential.extras import draw_cases
 from tests.live.differential.node import SEED, ClientRequest, Node
-from tests.live.differential.operations import BUCKET, OLD_SPELLINGS, OPERATIONS, UPLOAD, s3_request
+from tests.live.differential.operations import BUCKET, OPERATIONS, UPLOAD, s3_request
 from tests.live.differential.outcomes import Outcome, describe, flatten
 from tests.live.differential.response_fields import read_response_fields
 
@@ -42,9 +42,6 @@ def run_requests(node: Node) -> dict[str, Outcome]:
     for number, (case, operation, request) in enumerate(draw_cases(SEED)):
         outcomes[case] = _run_case(node, f"case-{number}", operation, request)
         assert case != operation or outcomes[case].succeeded, (case, outcomes[case])
-    for operation, request in OLD_SPELLINGS.items():
-        case = f"{operation} in the old spelling"
-        outcomes[case] = _run_case(node, f"old-{operation}", operation, request)
     return outcomes
 
 

@@ -18,7 +18,6 @@ from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.login import read_login, read_piped_line, store_login
 from dynamo.client.node_client import NodeClient, quote_segment
-from dynamo.client.node_release import lacks_observers
 from dynamo.client.paths import StoredPath
 from dynamo.features.access.commands.key_import import import_keys
 from dynamo.features.access.commands.key_lookup import (
@@ -197,24 +196,12 @@ def make(
     if not session.login.has_credentials:
         # The request succeeded without an admin token, so the node's access is open.
         click.echo(_OPEN_ACCESS_NOTE, err=True)
-    if observe:
-        _warn_of_older_nodes(client)
-    elif not (grants or create_buckets or reuse_id):
+    if not (observe or grants or create_buckets or reuse_id):
         _suggest_permissions(quoted_id)
 
 
 def _set_observe(client: NodeClient, key_id: str, *, observe: bool) -> None:
     client.request("PUT", f"/v1/keys/{quote_segment(key_id)}/observe", body={"observe": observe})
-
-
-def _warn_of_older_nodes(client: NodeClient) -> None:
-    with suppress(Failure):  # The permission was given in any case.
-        members = client.fetch_cluster().json()["members"]
-        if names := [m["name"] for m in members if lacks_observers(m["version"] or "")]:
-            warn(
-                f"Upgrade {escape_control_chars(render_names(names))}. An older release refuses "
-                "observers, and removes the permission if it changes or rotates the key."
-            )
 
 
 def _suggest_permissions(quoted_id: str) -> None:
@@ -335,7 +322,6 @@ def allow(
         _require_folders(grants, access_key)
     if observe:
         _set_observe(client, access_key["id"], observe=True)
-        _warn_of_older_nodes(client)
     _add_grants(client, access_key["id"], grants, raw_prefix)
     if access_key.get("policy"):
         click.echo("The key's policy may still deny access. See `dynamo key check`.", err=True)

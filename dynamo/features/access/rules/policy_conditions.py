@@ -283,7 +283,7 @@ def parse_timestamp(text: str) -> float:
     """Parse an ISO 8601 or Unix timestamp into epoch seconds, or raise `ValueError`."""
     if text.replace(".", "", 1).isdigit():
         return float(text)
-    if re.search("[Tt ]24", text):  # A node on an older Python could not read the policy.
+    if re.search("[Tt ]24", text):  # The last release could not read the policy.
         raise ValueError("hour must be in 0..23")
     moment = datetime.fromisoformat(strip_malformed_fraction(text))
     return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()

@@ -38,8 +38,6 @@ from dynamo.features.apply.rules.steps import (
 )
 from dynamo.text.phrases import render_names
 
-OLD_NODE_ADVICE = "Upgrade it, or ask another with --node."
-
 _OWNERSHIP = (
     "until the key is revoked, it owns the buckets that it has created, and the first key also "
     "those of the admin token"
@@ -90,9 +88,6 @@ class KeyPlanner:
         plan.warnings += _review_policy(key, existing)
         self._plan_expiry(plan, key, existing)
         self._plan_grants(plan, key, existing)
-        if "observe" in key.settings and not self.state.shows_observers:
-            message = f"This node is too old for `observe`. {OLD_NODE_ADVICE}"
-            plan.blockers.append(Note(key.line_of("observe"), message))
         plan.steps += _plan_observe(key, existing)
 
     def _plan_creation(self, key: Entry) -> Iterator[Step]:

@@ -52,11 +52,6 @@ class State:
     now: float = 0.0
     """Unix time."""
 
-    @property
-    def shows_observers(self) -> bool:
-        """False if the node's release does not know the permission, which a key may still have."""
-        return "observe" in next(iter(self.keys.values()), {"observe": False})
-
     def has_passed(self, expiry: str | None) -> bool:
         return expiry is not None and expiry <= timestamp(int(self.now * 1000))
 

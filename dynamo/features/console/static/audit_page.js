@@ -36,8 +36,8 @@ async function readPage(mine) {
   redraw();
   try {
     const query = new URLSearchParams({...mine.filters, limit: PAGE, ...(mine.next && {start_after: mine.next})});
-    const {entries, next, silent, dropped, logs = [], gaps = [], mixed} = await get(`v1/audit?${query}`);
-    Object.assign(mine, {entries: [...mine.entries, ...entries], next, dropped, logs, gaps, mixed});
+    const {entries, next, silent, dropped, logs, gaps} = await get(`v1/audit?${query}`);
+    Object.assign(mine, {entries: [...mine.entries, ...entries], next, dropped, logs, gaps});
     for (const {node, why} of silent) mine.silent.set(node, why);
   } catch (error) {
     mine.error = error.message;
@@ -107,7 +107,6 @@ function listGaps(search) {
   const distinct = field => [...new Set(evictions.map(eviction => eviction[field]))].sort();
   return [
     silent.size && `The entries of ${names([...silent.keys()])} are missing (${names([...new Set(silent.values())], 3)}).`,
-    search.mixed && "Some nodes run an older release. In their logs, a search finds no changes of a key, no attempts with its id, and no move by its new name.",
     ...gaps.filter(isShown).map(({node, cause, before}) => `${node} ${(GAPS[cause] ?? "may lack entries from before {}.").replace("{}", time(before))}`),
     unrecorded && `${count(unrecorded)} ${unrecorded === 1 ? "entry" : "entries"} in this period could not be recorded, for example due to rate limiting.`,
     evictions.length && `The log of ${names(distinct("node"))} was full, and lacks ${names(distinct("kind"))} entries from before ${time(distinct("before").at(-1))}.`,

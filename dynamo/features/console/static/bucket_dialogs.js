@@ -38,10 +38,8 @@ export function makeBucket(changed) {
       const {name, versions, conflicts} = fields;
       if (versions && conflicts !== "latest") throw new Error("A bucket cannot keep both old versions and siblings. Choose “last write wins”.");
       const path = pathOf(name);
-      // During an upgrade, the PUT may reach a node that would change a bucket of this name, and discard its siblings.
-      const isListed = (await get("v1/buckets")).buckets.some(bucket => bucket.name === name);
       const options = {body: JSON.stringify(properties({}, fields)), headers: {"Content-Type": "application/json"}};
-      const response = isListed ? null : await send("PUT", path, options)
+      const response = await send("PUT", path, options)
         .catch(error => (error.code === "bucket_exists" ? null : Promise.reject(error)));
       // A PUT also succeeds for a bucket that exists with these properties, which may be somebody else's.
       if (response?.status !== 201) throw new Error(`There is a bucket “${readable(name)}” already.`);

@@ -9,16 +9,16 @@ import {consoleOf} from "./serving_node.js";
 import {managesCluster} from "./session.js";
 
 /**
- * @typedef {object} Change The `change` of `/v1/cluster`. Older nodes lack the optional fields.
+ * @typedef {object} Change The `change` of `/v1/cluster`.
  * @property {string} stage
  * @property {string[]} joining
  * @property {string[]} leaving
- * @property {string[]} [regrouping]
- * @property {string[]} [missing]
- * @property {string[]} [paused]
+ * @property {string[]} regrouping
+ * @property {string[]} missing
+ * @property {string[]} paused
  * @property {number} partitions_left
- * @property {number} [records_left]
- * @property {number} [records_verified]
+ * @property {number} records_left
+ * @property {number} records_verified
  * @property {number} bytes
  * @property {number | null} seconds_left
  */
@@ -29,13 +29,13 @@ const readChange = () => /** @type {Change | null} */ (cluster.change);
 const withVerb = nodes => `${names(nodes, 3)} ${nodes.length > 1 ? "are" : "is"}`;
 
 /** @param {Change} change */
-function describeSubject({joining, leaving, regrouping = []}) {
+function describeSubject({joining, leaving, regrouping}) {
   const clauses = [joining.length && `${withVerb(joining)} joining`, leaving.length && `${withVerb(leaving)} leaving`];
   return clauses.filter(Boolean).join(" and ") || (regrouping.length ? `Changing the number of processes on ${names(regrouping, 3)}` : "Rebalancing");
 }
 
 /** @param {Change} change */
-function describeProgress({joining, leaving, regrouping = [], partitions_left: partitions, records_left: left, records_verified: verified = 0}) {
+function describeProgress({joining, leaving, regrouping, partitions_left: partitions, records_left: left, records_verified: verified}) {
   // Only the end of a change is 100 %.
   const unfinished = (/** @type {number} */ share) => percent(Math.min(share, 0.99));
   if (!partitions) return left ? `copied, and ${unfinished(verified / (verified + left))} verified` : "finishing";
@@ -47,7 +47,7 @@ function describeProgress({joining, leaving, regrouping = [], partitions_left: p
  * Return a word for what holds up a change, and its explanation, or null.
  * @param {Change} change
  */
-function findObstacle({missing = [], paused = []}) {
+function findObstacle({missing, paused}) {
   if (missing.length) return {word: "waiting", why: `The change waits for ${names(missing, 3)}.`};
   if (paused.length) return {word: "paused", why: html`Resume “Partition transfer” on ${paused.slice(0, 3).map(linkToTasks)}${paused.length > 3 ? " and others" : ""}.`};
   const full = /** @type {string[]} */ (cluster.lackingSpace);
@@ -84,7 +84,7 @@ export function describeChange() {
  * @param {string} [name] Render it only if this node joins, leaves or regroups.
  */
 export function changeNotice(name) {
-  const {joining = [], leaving = [], regrouping = []} = readChange() ?? {};
+  const {joining = [], leaving = [], regrouping} = readChange() ?? {};
   const shown = describeChange();
   if (!shown || (name && ![...joining, ...leaving, ...regrouping].includes(name))) return nothing;
   return html`<section class="headline is-note change" aria-label="Ring change">

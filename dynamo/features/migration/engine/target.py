@@ -9,12 +9,8 @@ from dynamo.cli_support.session import Session
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.features.migration.rules.protocol import CRC_BYTES, TargetBucket
 from dynamo.features.record_transfer.client import JOIN_TIMEOUT_S, RecordClient
-from dynamo.text.releases import release_sort_key
 
 _PATH = "/v1/migrations/"
-
-_FINISHING_RELEASE = "1.0.0"
-"""An older node finishes a bucket without ignoring public ACLs, and applies any source's Deny."""
 
 
 class TargetClient:
@@ -32,16 +28,6 @@ class TargetClient:
     def is_open(self) -> bool:
         """Return True if the cluster serves clients without a key."""
         return bool(self.node.request("GET", "/v1/access").json()["access"] == "open")
-
-    def list_older_nodes(self) -> list[str]:
-        """Return the running nodes that must not end a migration. A request may reach any."""
-        return [
-            member["name"]
-            for member in self.node.fetch_cluster().json()["members"]
-            if member["liveness"] in ("alive", "suspect")
-            and member.get("version")
-            and release_sort_key(member["version"]) < release_sort_key(_FINISHING_RELEASE)
-        ]
 
     def list_buckets(self) -> dict[str, TargetBucket]:
         response = self.node.request("GET", _PATH + "buckets")
