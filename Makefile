@@ -26,7 +26,7 @@ CONSTRAINTS ?= constraints.txt
 install = $(if $(UV),"$(UV)" pip install --python $(1)/bin/python,$(1)/bin/python -m pip install \
 	--disable-pip-version-check --no-compile) --quiet --config-settings editable_mode=compat
 # `make SCRATCH=/dev/shm/tests` keeps the files of the tests in that existing folder.
-PYTEST = -m pytest --durations=10 $(CENSUS:%=--census=%) $(SCRATCH:%=--basetemp=%/$@)
+PYTEST = -m pytest --durations=10 $(CENSUS:%=--census=%) $(ONLY:%=--only=%) $(SCRATCH:%=--basetemp=%/$@)
 # One worker runs a whole file, in order. Tests that share a cluster thus always find the same state.
 BY_FILE := -n auto --dist loadfile --no-loadscope-reorder
 # jemalloc with huge pages, if it is installed, speeds up simulated clusters. Live tests do not use
@@ -45,7 +45,7 @@ unexport PYTHONPATH PYTHONHOME VIRTUAL_ENV
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run test test-clients test-long explore check lint types unit offline live lowest pictures quick sim mutants mutations bench soak clean constraints fuzz package docs
-.PHONY: archives venv reference release test-recipes test-deploy test-containers test-changed test-release test-repetitions test-upgrades census costs imports style eslint tsc
+.PHONY: archives venv reference release test-recipes test-deploy test-containers test-changed test-release test-repetitions test-upgrades census plan costs imports style eslint tsc
 .DEFAULT_GOAL := help
 
 help: ## this list
@@ -128,7 +128,10 @@ test-release: $(STAMP) ## every test, with all earlier releases and all seeds: b
 census: $(CLIENTS)/.installed
 	PYTHONHASHSEED=0 $(CLIENTS)/bin/python -m tests.support.census $(RESULTS)
 
-costs: $(STAMP) ## the time that the tests of the last .ci/run took, by stage and file
+plan: $(CLIENTS)/.installed
+	PYTHONHASHSEED=0 $(CLIENTS)/bin/python -m tests.support.plan $(RESULTS) "$(BASE)"
+
+costs: $(STAMP) ## the time that the tests of the last .ci/run took, by stage, file and test
 	@$(BIN)/python -m tests.support.census --costs $(RESULTS)
 
 explore: $(STAMP) ## property tests and seeded tests, with a new seed (NEW_SEED=N replays one)
@@ -200,7 +203,7 @@ docs: $(DOCS_STAMP) ## build the manual as a site in build/docs; fails on a brok
 reference: $(NODE_STAMP) ## regenerate docs/reference/commands.md from the help texts
 	@$(BIN)/python -m docs.command_reference
 
-archives: $(STAMP) ## let a release write its data for the upgrade tests (ARGS=0.13.0, or ARGS=0.7.0-eviction)
+archives: $(STAMP) ## let a release write its data for the upgrade tests (ARGS=1.0.0, or ARGS=0.7.0-eviction)
 	@$(BIN)/python -m tests.live.archives $(ARGS)
 
 pictures: $(STAMP) ## regenerate the console screenshots in the README and the manual; three minutes

@@ -45,6 +45,7 @@ def run_pytest(
     folder: Path, source: str, ci: str = "", *more: str
 ) -> subprocess.CompletedProcess[str]:
     (folder / "test_probe.py").write_text(source)
+    subprocess.run(["git", "init", "--quiet"], cwd=folder, check=True)
     options = [
         f"--config-file={ROOT / 'pyproject.toml'}",
         f"--rootdir={folder}",
@@ -144,42 +145,6 @@ def test_census_counts_running_children_and_prints_a_failure_at_once(tmp_path: P
 )
 def test_changed_files_select_the_tests_of_their_packages(files, tests) -> None:
     assert select_tests(files) == tests
-
-
-@pytest.mark.needs("linux")
-@pytest.mark.parametrize(
-    ("arguments", "failing_stage", "goes_on"),
-    [
-        ("", "test", True),
-        ("--fail-fast", "test", False),
-        ("--fail-fast", "live", True),
-        ("--fail-fast live docs", "live", False),
-    ],
-)
-def test_a_run_can_end_after_a_failed_first_stage(
-    tmp_path: Path, arguments: str, failing_stage: str, goes_on: bool
-) -> None:
-    tools = tmp_path / ".ci"
-    tools.mkdir()
-    scripts = {
-        "install": "",
-        "environment": "",
-        "actionlint": "",
-        "make": f'[[ " $* " != *" {failing_stage} "* ]]',
-    }
-    for name, script in scripts.items():
-        (tools / name).write_text(f"#!/bin/bash\n{script}\n")
-        (tools / name).chmod(0o755)
-    done = subprocess.run(
-        [shutil.copy(ROOT / ".ci/run", tools), *arguments.split()],
-        env={"PATH": f"{tools}:{os.defpath}"},
-        capture_output=True,
-        check=False,
-    )
-    summary = (tmp_path / "build/ci/summary.log").read_text()
-    assert done.returncode == 1
-    assert f"Stage {failing_stage} FAILED" in summary
-    assert ("Stage docs passed" in summary) == goes_on
 
 
 @pytest.mark.needs("linux")

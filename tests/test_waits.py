@@ -6,7 +6,8 @@ from importlib import import_module
 
 import pytest
 
-from tests.support.sources import WAITS, read_table
+from tests.support.sources import read_table
+from tests.support.style import WAITS
 
 PAGE = WAITS.read_text()
 

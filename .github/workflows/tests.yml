@@ -22,7 +22,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [test, offline, live, upgrades, clients, containers, docs, repetitions]
+        stage: [check, docs, test, offline, live, upgrades, clients, containers, repetitions]
         dependencies: [pinned, newest]
         exclude:
           - stage: ${{ contains('push pull_request', github.event_name) && github.ref_type != 'tag' && 'repetitions' || '' }}

@@ -1,8 +1,10 @@
 """Records the outcome and cost of each test, and checks that no test was left out.
 
 As a pytest plugin, `--census=FOLDER/STAGE.jsonl` appends a line for each test, and prints failures
-at once. `python -m tests.support.census FOLDER` prints the costs by stage and file, and compares
-the records with the whole suite.
+at once. `--only=FILE` limits the run to the test files that FILE lists.
+
+`python -m tests.support.census FOLDER` prints the costs by stage and file, and compares the
+records with the whole suite.
 """
 
 import argparse
@@ -10,15 +12,17 @@ import json
 import sys
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Generator, Mapping, Sequence, Set
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence, Set
 from pathlib import Path
 
 import attrs
 import pytest
 
 from tests.support.cpu_time import measure_cpu_s
+from tests.support.inputs import Inputs
 
 COSTLIEST_FILES = 25
+COSTLIEST_TESTS = 100
 FAILURE_LINES = 40
 FIRST_TIER_CPU_S = 0.5
 RELEASE_FOLDERS = ("tests/deploy/", "tests/recipes/")
@@ -35,10 +39,19 @@ class Result:
     skip_reason: str = ""
     wall_s: float = 0.0
     cpu_s: float = 0.0
+    inputs: str = ""
+    """The digest of its file's inputs when pytest started."""
 
     @property
     def file(self) -> str:
         return self.test.partition("::")[0]
+
+    def is_current(self, inputs: Inputs) -> bool:
+        return self.inputs == inputs.digest(self.file)
+
+    def append_to(self, folder: Path) -> None:
+        with (folder / f"{self.stage}.jsonl").open("a") as file:
+            file.write(json.dumps(attrs.asdict(self)) + "\n")
 
 
 class Stopwatch:
@@ -64,6 +77,7 @@ class Recorder:
         path.parent.mkdir(parents=True, exist_ok=True)
         self._path = path
         self._config = config
+        self._inputs = Inputs(config.rootpath)
         self._pending: dict[str, Result] = {}
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
@@ -78,8 +92,8 @@ class Recorder:
         if report.when not in ("setup", "call"):
             result.wall_s = getattr(report, "wall_s", 0.0)
             result.cpu_s = getattr(report, "cpu_s", 0.0)
-            with self._path.open("a") as file:
-                file.write(json.dumps(attrs.asdict(self._pending.pop(report.nodeid))) + "\n")
+            result.inputs = self._inputs.digest(result.file)
+            self._pending.pop(report.nodeid).append_to(self._path.parent)
 
     def _print_failure(self, report: pytest.TestReport) -> None:
         lines = report.longreprtext.splitlines()[-FAILURE_LINES:]
@@ -87,10 +101,31 @@ class Recorder:
         self._config.get_terminal_writer().write(f"{text}\n", flush=True)
 
 
+class Selection:
+    """Skips the import of all test files but some."""
+
+    def __init__(self, root: Path, files: Iterable[str]) -> None:
+        self._paths = {root / file for file in files}
+
+    def pytest_ignore_collect(self, collection_path: Path) -> bool | None:
+        is_skipped = collection_path.match("test_*.py") and collection_path not in self._paths
+        return is_skipped or None
+
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
+        """pytest collects the files on its command line in any case."""
+        items[:] = [item for item in items if item.path in self._paths]
+
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        """A stage may have none of the files. The census finds tests that no stage has run."""
+        if session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+            session.exitstatus = pytest.ExitCode.OK
+
+
 class Inventory:
     """Keeps the ids of the collected tests, and of those that `make test-release` selects."""
 
     def __init__(self) -> None:
+        self.status = 0
         self.tests: set[str] = set()
         self.repetitions: dict[str, str] = {}
         """The `reason` of each one's marker, or an empty string."""
@@ -103,12 +138,26 @@ class Inventory:
     def pytest_runtestloop(self) -> bool:
         return True  # Run nothing.
 
+    def list_optional(self, results: Sequence[Result]) -> Mapping[str, str]:
+        """Return the repetitions, unless the results are those of a run that includes them."""
+        return {} if any(each.test in self.repetitions for each in results) else self.repetitions
+
+
+def collect(files: Iterable[str]) -> Inventory:
+    inventory = Inventory()
+    selection = Selection(Path.cwd(), files)
+    inventory.status = pytest.main(["-q", "tests"], plugins=[inventory, selection])
+    return inventory
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--census", type=Path, help="append each test's outcome and cost to this file")
+    parser.addoption("--only", type=Path, help="run only the test files that this file lists")
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    if path := config.getoption("only"):
+        config.pluginmanager.register(Selection(config.rootpath, path.read_text().splitlines()))
     if path := config.getoption("census"):
         config.pluginmanager.register(Stopwatch())
         if not hasattr(config, "workerinput"):  # Workers of xdist report to the main process.
@@ -120,7 +169,19 @@ def read_results(folder: Path) -> list[Result]:
     return [Result(**json.loads(line)) for line in lines]
 
 
-def print_costs(results: Sequence[Result], heading: str, key: Callable[[Result], str]) -> None:
+def replace_results(folder: Path, results: Iterable[Result]) -> None:
+    for path in folder.glob("*.jsonl"):
+        path.unlink()
+    for result in results:
+        result.append_to(folder)
+
+
+def print_costs(
+    results: Sequence[Result],
+    heading: str,
+    key: Callable[[Result], str],
+    limit: int = COSTLIEST_FILES,
+) -> None:
     groups = defaultdict(list)
     for result in results:
         groups[key(result)].append(result)
@@ -129,7 +190,7 @@ def print_costs(results: Sequence[Result], heading: str, key: Callable[[Result],
         for name, group in groups.items()
     ]
     print(f"\n  CPU s  wall s   tests  {heading}")
-    for cpu_s, wall_s, count, name in sorted(rows, reverse=True)[:COSTLIEST_FILES]:
+    for cpu_s, wall_s, count, name in sorted(rows, reverse=True)[:limit]:
         print(f"{cpu_s:7.0f} {wall_s:7.0f} {count:7}  {name}")
 
 
@@ -141,34 +202,41 @@ def print_slow_tests(results: Sequence[Result]) -> None:
             print(f"{result.cpu_s:7.1f}  {result.test}")
 
 
-def summarize(
-    files: Set[str], tests: Set[str], results: Sequence[Result], repetitions: Mapping[str, str] = {}
-) -> int:
-    """Print the counts. Return 1 if a test failed or never ran, or if a test file has no test.
+def find_faults(
+    files: Set[str], tests: Set[str], results: Sequence[Result], repetitions: Mapping[str, str]
+) -> dict[str, Set[str]]:
+    """Return the tests that have failed or never run, and the files without a test.
 
     One of the `repetitions` may be missing if it has a reason, if its function ran with other
     parameters, or if it is in one of the `RELEASE_FOLDERS`.
     """
-    skipped = {each.test: each.skip_reason for each in results if each.outcome == "skipped"}
-    ran = {each.test for each in results if each.outcome != "skipped"}
-    functions = {test.partition("[")[0] for test in ran}
+    functions = {each.test.partition("[")[0] for each in results if each.outcome != "skipped"}
     postponed = {
         test
         for test, reason in repetitions.items()
         if reason or test.partition("[")[0] in functions or test.startswith(RELEASE_FOLDERS)
-    } - ran
-    faults = {
+    }
+    return {
         "Failed": {each.test for each in results if each.outcome == "failed"},
-        "Never ran": tests - ran - skipped.keys() - postponed,
+        "Never ran": tests - {each.test for each in results} - postponed,
         "No test collected": files - {test.partition("::")[0] for test in tests},
     }
+
+
+def summarize(
+    files: Set[str], tests: Set[str], results: Sequence[Result], repetitions: Mapping[str, str] = {}
+) -> int:
+    """Print the faults and the counts. Return 1 if there is a fault."""
+    skipped = {each.test: each.skip_reason for each in results if each.outcome == "skipped"}
+    ran = {each.test for each in results if each.outcome != "skipped"}
+    faults = find_faults(files, tests, results, repetitions)
     for fault, names in faults.items():
         for name in sorted(names):
             print(f"{fault}: {name}")
     for reason, count in Counter(skipped.values()).most_common():
         print(f"{count} x {reason}")
     print(f"{len(tests)} tests exist, {len(ran)} ran, {len(skipped)} were skipped.")
-    if postponed:
+    if postponed := repetitions.keys() - ran - faults["Never ran"]:
         print(f"{len(postponed)} repetitions are left to `make test-release`.")
     return int(any(faults.values()))
 
@@ -184,14 +252,17 @@ def main() -> int:
     print_costs(results, "stage", lambda result: result.stage)
     print_costs(results, "file", lambda result: result.file)
     if options.costs:
+        print_costs(results, "test", lambda result: result.test, COSTLIEST_TESTS)
         print_slow_tests(results)
         return 0
-    inventory = Inventory()
-    status = pytest.main(["-q", "tests"], plugins=[inventory])
+    inputs = Inputs(Path.cwd())
     files = {str(file) for file in Path("tests").rglob("test_*.py")}
-    is_release_run = any(each.test in inventory.repetitions for each in results)
-    optional = {} if is_release_run else inventory.repetitions
-    return status or summarize(files, inventory.tests, results, optional)
+    inventory = collect(files)
+    status = summarize(files, inventory.tests, results, inventory.list_optional(results))
+    if outdated := {each.file for each in results if not each.is_current(inputs)}:
+        print(f"The inputs of {len(outdated)} test files have changed. Run .ci/run --resume.")
+        return 1
+    return inventory.status or status
 
 
 if __name__ == "__main__":

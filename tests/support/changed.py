@@ -11,12 +11,15 @@ TESTS = ROOT / "tests"
 
 
 def list_changed_files(commit: str) -> list[str]:
-    """Include uncommitted and untracked files."""
+    """Include uncommitted and untracked files. Exit if git does not know the commit."""
     commands = (
         ["git", "diff", "-z", "--name-only", "--no-renames", commit, "--"],
         ["git", "ls-files", "-z", "--others", "--exclude-standard"],
     )
-    output = "".join(subprocess.check_output(each, cwd=ROOT, text=True) for each in commands)
+    try:
+        output = "".join(subprocess.check_output(each, text=True) for each in commands)
+    except subprocess.CalledProcessError, FileNotFoundError:
+        sys.exit(f"git cannot compare with {commit!r}. Name a commit: BASE=COMMIT.")
     return output.split("\0")[:-1]
 
 
@@ -45,7 +48,4 @@ def select_tests(files: Iterable[str]) -> list[str]:
 
 
 if __name__ == "__main__":
-    try:
-        print(*select_tests(list_changed_files(sys.argv[1])))
-    except subprocess.CalledProcessError, FileNotFoundError:
-        sys.exit(f"git cannot compare with {sys.argv[1]!r}. Name a commit: BASE=COMMIT.")
+    print(*select_tests(list_changed_files(sys.argv[1])))

@@ -7,7 +7,6 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 MODULES = sorted((ROOT / "dynamo").rglob("*.py"))
 """The modules of the node."""
-WAITS = ROOT / "docs/internals/kernel/waits.md"
 
 Definition = ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef
 

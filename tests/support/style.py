@@ -6,12 +6,13 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.support.sources import MODULES, ROOT, WAITS, definitions, name_of, read_table, tree_of
+from tests.support.sources import MODULES, ROOT, definitions, name_of, read_table, tree_of
 
 PYTHON = sorted([*MODULES, *(ROOT / "tests").rglob("*.py"), *(ROOT / "bench").rglob("*.py")])
 FUNCTION_LINES_MAX = 50
 """A function's docstring does not count."""
 BANNED_WORDS = ("inline" + "Callbacks", "TO" + "DO", "FIX" + "ME")
+WAITS = ROOT / "docs/internals/kernel/waits.md"
 WAITS_COLUMNS = {"Waits between tasks": 5, "Waits for members that are down": 4}
 
 
