@@ -90,6 +90,7 @@ class Contents:
             ("0.3.0", self._add_deliveries),
             ("0.5.0", self._add_identity_policy),
             ("0.6.0", self._add_issuer),
+            ("1.0.0", self._add_observer),
             ("0.4.0", self._back_up),
             ("0.12.0", self._restore_bucket),
             ("0.12.0", self._compact),
@@ -323,6 +324,11 @@ class Contents:
             trust_rule = {"issuer": "idp", "claims": {"sub": subject}, "key_id": key_id}
             await self._administer("POST", "/v1/trust-rules", trust_rule)
 
+    async def _add_observer(self) -> None:
+        await self._add_key("observer", observe=True)
+        self._expect("/v1/deleted-buckets", user="observer")
+        self._expect("/sealed/small", 403, user="observer")
+
     async def _add_sessions(self) -> None:
         for subject in ("ann", "bob"):
             self._manifest.credentials[subject] = await self._store.log_in(subject)
@@ -341,7 +347,8 @@ class Contents:
                 await self._administer("DELETE", f"/v1/keys/{await self._add_key('revoked')}")
         for key in ("full", "incremental"):
             await self._put(f"/history/{key}", key.encode())
-            await self._run_backup_command("make")
+            excludes = self._has("1.0.0") and key == "full"
+            await self._run_backup_command("make", *(["--exclude", "site"] if excludes else []))
         self._manifest.backed_up = await self._record()
 
     async def _run_backup_command(self, subcommand: str, *arguments: str) -> None:
