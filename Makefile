@@ -18,6 +18,8 @@ UPGRADES := $(wildcard tests/live/test_upgrade*.py) tests/live/differential \
 	$(patsubst %,tests/live/test_%.py,backward_compatibility package)
 UPGRADE_WORKERS ?= auto
 IGNORED :=
+# `make test DONE="lint types"` does not repeat those checks.
+DONE :=
 RESULTS := build/ci
 BASE := HEAD
 # `make CONSTRAINTS=/dev/null` installs the newest versions that setup.py allows.
@@ -63,8 +65,8 @@ explore offline live quick test-changed test-clients test-upgrades: export PYTHO
 # The live tests leave much of the processor idle, and all else runs in those gaps. It is `nice`,
 # so that the nodes get the processor first.
 test: $(STAMP) ## linters, types, and the first tier of tests: for every commit
-	@$(MAKE) --no-print-directory lint
-	@$(MAKE) --no-print-directory --jobs=3 types offline live
+	@$(MAKE) --no-print-directory $(DONE:%=--old-file=%) lint
+	@$(MAKE) --no-print-directory $(DONE:%=--old-file=%) --jobs=3 types offline live
 
 check: lint types ## linters and types
 

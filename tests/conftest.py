@@ -14,6 +14,7 @@ from tests.support.examples import ALL, FEW, ignore_source_constants
 from tests.support.random_seeds import draw_new_seed
 
 pytest_plugins = [
+    "tests.support.weekly",  # The census imports it, so pytest has to load it first.
     "tests.support.census",
     "tests.support.isolation",
     "tests.support.prerequisites",
@@ -24,6 +25,7 @@ LONGEST_FILES = (
     "tests/live/test_upgrade",
     "tests/mutants/",
     "tests/rest/test_openapi.py",
+    "tests/sim/test_combined.py",
     "tests/sim/test_seeds.py",
 )
 

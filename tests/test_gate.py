@@ -11,6 +11,7 @@ import pytest
 from tests.support.census import Result, read_results, summarize
 from tests.support.changed import select_tests
 from tests.support.sources import ROOT
+from tests.support.weekly import list_wrong_entries
 
 pytestmark = pytest.mark.long
 
@@ -116,6 +117,21 @@ def test_a_repetition_may_be_left_out_only_if_its_function_ran_or_it_has_a_reaso
     for name, reason, status in (("a", "", 0), ("b", "", 1), ("b", "It tests a mutant.", 0)):
         test = f"a.py::test_{name}[2]"
         assert summarize({"a.py"}, {results[0].test, test}, results, {test: reason}) == status
+
+
+@pytest.mark.parametrize(
+    ("moved", "substitute", "is_wrong"),
+    [
+        ("a[2]", "a[1]", False),
+        ("a[2]", "a", False),
+        ("a[2]", "a[2]", True),
+        ("a[2]", "b", True),
+        ("a[3]", "a[1]", True),
+    ],
+)
+def test_a_weekly_test_needs_a_substitute_that_has_passed(moved, substitute, is_wrong) -> None:
+    wrong = list_wrong_entries({moved: substitute}, {"a[1]", "a[2]", "b"}, {"a[1]", "a[2]"})
+    assert bool(wrong) == is_wrong
 
 
 def test_a_recipe_may_be_left_out_only_as_a_repetition() -> None:

@@ -19,10 +19,10 @@ pytestmark = [pytest.mark.long, pytest.mark.needs("linux", "git", "make")]
 COPIED = (
     ".ci/run",
     *(f"tests/support/{name}.py" for name in ("census", "changed", "cpu_time", "inputs", "plan")),
-    "tests/support/sources.py",
+    *(f"tests/support/{name}.py" for name in ("sources", "weekly")),
 )
 MAKEFILE = f"""
-test unit:
+test:
 \t{sys.executable} -m pytest -q --census=$(CENSUS) --only=$(ONLY) tests
 plan:
 \t{sys.executable} -m tests.support.plan $(RESULTS) $(BASE)
@@ -63,6 +63,7 @@ FILES = {
     "tests/unit/test_guide.py": "def test_guide(): open('docs/guide.md').close()\n",
     "tests/unit/test_importer.py": "from tests.unit import test_base\ndef test_importer(): pass\n",
     "tests/unit/test_pair.py": "def test_one(): pass\ndef test_two(): pass\n",
+    "tests/weekly.toml": "",
 }
 ALL = ["base", "guide", "importer", "one", "repository", "two"]
 

@@ -132,7 +132,7 @@ def test_members_are_asked_for_their_own_problems(store: ScriptedNode) -> None:
 def test_json_prints_the_raw_response(store: ScriptedNode, args: list[str], path: str) -> None:
     told = b'{ "problems": [],"cluster":"demo","node" :"n1","members": [], "objects": [],'
     told += b'"nodes": [], "change": null, "evicted": [], "evicted_members": [],'
-    told += b'"mismatched": [], "paused_transfers": [],'
+    told += b'"mismatched": [], "incompatible": {}, "paused_transfers": [],'
     told += b'"prefixes": [], "replicas": [{"versions": [1]}], "new": "\xc3\xa4", "x": 1.50 }'
     store.prepare(f"GET {path}", Reply(200, told))
     result = run_command(*args, "--json", url=store.url)

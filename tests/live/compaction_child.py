@@ -1,19 +1,15 @@
-"""Runs `twistd`, and kills it after one step of a compaction.
+"""Kills a forked node after one step of a compaction.
 
-Run as `python -m tests.live.compaction_child STEP ARGUMENT...`. A step is a call that changes a
-name or syncs. The first has the number 0.
+A step is a call that changes a name or syncs. The first has the number 0.
 """
 
 import os
 import signal
-import sys
 import traceback
 from itertools import count
 
-from twisted.scripts.twistd import run
 
-
-def main(last_step):
+def kill_after_step(last_step):
     steps = count()
 
     def kill_after(call):
@@ -28,8 +24,3 @@ def main(last_step):
 
     for name in ("mkdir", "fsync", "symlink", "replace", "unlink", "rmdir"):
         setattr(os, name, kill_after(getattr(os, name)))
-    run()
-
-
-if __name__ == "__main__":
-    main(int(sys.argv.pop(1)))

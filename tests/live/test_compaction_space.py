@@ -3,7 +3,6 @@
 import os
 import shutil
 import subprocess
-import sys
 from contextlib import closing, suppress
 from itertools import count
 
@@ -119,9 +118,9 @@ async def hurry_until(cluster, is_done):
 async def is_killed_at(step, cluster):
     node = cluster["n1"]
     log_start = len(node.log_text())
-    node.command = [sys.executable, "-m", "tests.live.compaction_child", str(step)]
+    node.fork_options.setup = ["tests.live.compaction_child:kill_after_step", step]
     node.start()
-    node.command = ()
+    node.fork_options.setup = ()
     await hurry_until(
         cluster, lambda: not node.running or "Compacted" in node.log_text()[log_start:]
     )

@@ -105,7 +105,9 @@ def children(host: Process) -> dict[int, int]:
     found = {}
     for pid in Path(f"/proc/{host.pid}/task/{host.pid}/children").read_text().split():
         with contextlib.suppress(OSError, ValueError, IndexError):  # It has just begun or ended.
-            found[int(Path(f"/proc/{pid}/cmdline").read_text().split("\0")[-2])] = int(pid)
+            name = Path(f"/proc/{pid}/comm").read_text().strip()
+            words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")
+            found[int(name if name.isdigit() else words[-2])] = int(pid)
     return found
 
 
@@ -135,7 +137,9 @@ async def test_clients_of_a_lone_host_only_lose_connections_if_a_process_is_kill
     tmp_path: Path,
 ) -> None:
     """Requests for its files wait until it is back. A killed supervisor leaves no process."""
-    async with running(Cluster(tmp_path, ["n1"], {"node": {"processes": 2}}, seeds=[])) as cluster:
+    cluster = Cluster(tmp_path, ["n1"], {"node": {"processes": 2}}, seeds=[])
+    cluster["n1"].fork_options.forks_workers = False  # They are spawned as in production.
+    async with running(cluster):
         host, load = cluster["n1"], Writers(cluster, ["n1"])
         load.start()
         await load.more(40)

@@ -43,7 +43,6 @@ class Sites:
         settings = {"cluster": {"partitions": 32}, "events": {"webhooks": webhooks}}
         own = {"n1": {"node": {"processes": 2}}, "n2": {"listen": {"s3": self._s3}}}
         self.here = Cluster(folder, NAMES, settings, own)
-        self.here["n1"].fork_options.forks_workers = True
         settings = {"cluster": {"name": "far", "partitions": 8}, "listen": {"s3": self._s3_there}}
         self.there = Cluster(folder, ["far"], settings, seeds=[])
         self.files: dict[str, bytes | None] = {}

@@ -111,7 +111,6 @@ async def test_disks_coded_and_compressed_files_and_a_backup_survive_an_upgrade(
         disk.mkdir()
     own = {"n1": {"node": {"disks": [str(disk) for disk in disks]}}}
     cluster = Cluster(tmp_path, settings=SETTINGS, own=own)
-    cluster["n1"].fork_options.forks_workers = True
     async with running(cluster, old):
         await wait_for_disks(cluster)
         for bucket in (CODED, REPLICATED):

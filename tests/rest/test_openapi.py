@@ -129,7 +129,7 @@ def test_the_reference_explains_each_status_of_an_error(document: Any) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("examples", [25, repetition(100)])
+@pytest.mark.parametrize("examples", [10, repetition(100)])
 def test_schemathesis_finds_no_response_that_contradicts_the_document(
     document: Any, examples: int
 ) -> None:

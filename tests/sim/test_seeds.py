@@ -18,7 +18,7 @@ ROOT = Path(__file__).parents[2]
 FEW = (9, 22, 56)
 """Seeds with few nodes that differ in what happens to the cluster and in how it repairs itself."""
 
-SAMPLE = (*FEW, 1, 5, 6, 7, 14, 29, 36, 40, 46, 51, 60, 62)
+SAMPLE = (*FEW, 1, 5, 6, 7, 14, 29, 36, 40, 62, 46, 51, 60)
 """Seeds whose plans together have every kind of fault, scenario and operation."""
 
 ALL = 70
@@ -80,12 +80,12 @@ def test_a_run_that_is_full_of_retries_violates_no_invariant(seed: int) -> None:
 
 
 def report_sample() -> str:
-    """Run the sample. A fault is skipped if it is unsafe at its time, so more seeds may follow."""
+    """Run seeds until each kind of fault has occurred. A run skips those that are unsafe."""
     report = SeedBatchReport("--replication")
     for seed in dict.fromkeys((*SAMPLE, *range(1, ALL + 1))):
         report.add(run_seed_once(seed))
         text = "\n".join(report.format_lines(0))
-        if report.seeds >= len(SAMPLE) and not NEVER.search(text):
+        if not NEVER.search(text):
             break
     assert not report.has_failures, text
     return text

@@ -20,6 +20,7 @@ import pytest
 
 from tests.support.cpu_time import measure_cpu_s
 from tests.support.inputs import Inputs
+from tests.support.weekly import list_wrong_entries, read_substitutes
 
 COSTLIEST_FILES = 25
 COSTLIEST_TESTS = 100
@@ -259,6 +260,10 @@ def main() -> int:
     files = {str(file) for file in Path("tests").rglob("test_*.py")}
     inventory = collect(files)
     status = summarize(files, inventory.tests, results, inventory.list_optional(results))
+    passed = {each.test for each in results if each.outcome == "passed"}
+    for test in list_wrong_entries(read_substitutes(Path.cwd()), inventory.tests, passed):
+        print(f"In tests/weekly.toml, {test} does not exist, or its substitute has not passed.")
+        status = 1
     if outdated := {each.file for each in results if not each.is_current(inputs)}:
         print(f"The inputs of {len(outdated)} test files have changed. Run .ci/run --resume.")
         return 1

@@ -151,6 +151,8 @@ class Subject:
             case.body, case.media_type = {"key": "file"}, "application/json"
         if path == "/v1/cluster/leave" and case.body in ({}, NOT_SET):
             case.body, case.media_type = {"force": True}, "application/json"
+        if path == "/v1/snapshot/hold" and case.method == "PUT" and not invalid_parts(case):
+            case.body, case.media_type = {"seconds": 1}, "application/json"
         if path.endswith("/zip") and "names" not in str(case.body):
             case.query = {}
         case.path_parameters = {

@@ -35,6 +35,8 @@ class ForkOptions:
     """Whether its workers are forks too. They then have no command line of their own."""
     clock_offset_s: float = 0.0
     """How far its wall clock, and that of its forked workers, is ahead."""
+    setup: Sequence[Any] = ()
+    """A function, as in "module:name", that it calls before `twistd` runs, and its arguments."""
 
 
 class ForkServer:

@@ -15,6 +15,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NoReturn
 
+PR_SET_NAME = 15
 PR_SET_CHILD_SUBREAPER = 36
 MESSAGE_BYTES_MAX = 200_000
 DESCRIPTORS_MAX = 64
@@ -100,5 +101,7 @@ def _run_worker(
     os.environ.clear()
     os.environ.update(environment)
     sys.argv = arguments
+    # A fork has no command line of its own, so its name tells tests the worker's number.
+    ctypes.CDLL(None).prctl(PR_SET_NAME, arguments[-1].encode(), 0, 0, 0)
     runpy.run_module(arguments[0], run_name="__main__")
     sys.exit()

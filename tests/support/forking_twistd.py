@@ -13,6 +13,7 @@ import sys
 import time
 from contextlib import suppress
 from importlib import import_module
+from pkgutil import resolve_name
 from typing import Any
 
 import twisted.internet
@@ -81,6 +82,7 @@ def run_node(
     environment: dict[str, str],
     forks_workers: bool,
     clock_offset_s: float,
+    setup: list[Any],
 ) -> None:
     os.setsid()
     die_with_parent()
@@ -96,6 +98,8 @@ def run_node(
     if clock_offset_s:
         real_time = time.time
         time.time = lambda: real_time() + clock_offset_s
+    if setup:
+        resolve_name(setup[0])(*setup[1:])
     if forks_workers:
         forked_workers.install()
     sys.argv = ["twistd", *arguments]

@@ -7,6 +7,7 @@ killed at the end. If the test run itself is killed, the kernel kills them.
 
 import json
 import re
+import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -190,6 +191,7 @@ class Process(LaunchedProcess):
         self.command: Sequence[str] = ()
         """The command that starts the process, such as `TWISTD`. Without one the node is forked."""
         self.settings = settings
+        self.fork_options.forks_workers = bool(has_processes) and sys.platform == "linux"
 
     def configure(self, seeds: Sequence[int]) -> None:
         """Write the node's configuration file. `seeds` are cluster ports."""

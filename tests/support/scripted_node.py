@@ -87,6 +87,7 @@ class ScriptedNode:
 
         self.cluster: dict[str, Any] = {"cluster": "demo", "node": "n1", "change": None}
         self.cluster |= {"evicted": [], "evicted_members": [], "mismatched": [], "holds": []}
+        self.cluster["incompatible"] = {}
         self.cluster |= {"paused_transfers": [], "last_backup": None}
         self.members = [member("n1", api=url.removeprefix("http://"))]
         self.problems: list[dict[str, Any]] = []

@@ -112,6 +112,7 @@ def test_the_nodes_compact_one_at_a_time_and_serve_meanwhile(store):
         files[key] = key.encode()
         store.put(key, files[key])
         assert store.get("file1").body == FILES["file1"]
+        store.cluster.pass_time(0.05)
     store.cluster.pass_time(30)
     assert (store.count_compactions(), store.problems()) == ([1, 1, 1], [])
     assert {key: store.get(key).body for key in files} == files

@@ -122,7 +122,6 @@ class Deployment:
         listen = {"s3": f"127.0.0.1:{MIRROR_PORT}"}
         settings = {"cluster": {"name": "far", "partitions": 8}, "listen": listen}
         self.mirror = Cluster(folder, ["far"], settings)
-        self.main.cluster["n1"].fork_options.forks_workers = True
         for cluster in (self.main.cluster, self.mirror):
             for name, node in cluster.nodes.items():
                 node.cluster, node.api = CLUSTER_PORTS[name], API_PORTS[name]

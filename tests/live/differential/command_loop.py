@@ -4,8 +4,10 @@ Each line of the input has the arguments and variables of a command as JSON. The
 with its exit status, output and error output.
 """
 
+import hashlib
 import json
 import sys
+from functools import cache
 
 from click.testing import CliRunner
 
@@ -24,5 +26,6 @@ def run_command(arguments: list[str], variables: dict[str, str]) -> tuple[int, s
 
 
 if __name__ == "__main__":
+    hashlib.scrypt = cache(hashlib.scrypt)  # Each backup command derives the same key again.
     for line in sys.stdin:
         print(json.dumps(run_command(*json.loads(line))), flush=True)

@@ -2,17 +2,14 @@
 
 import json
 import shlex
-import subprocess
-import sys
 from typing import Any
 from urllib.parse import parse_qsl
 
-from tests.live.differential.node import ADMIN_TOKEN, ROOT_KEY, ClientRequest, Node
+from tests.live.differential.node import ADMIN_TOKEN, ROOT_KEY, ClientRequest, Node, RunCommand
 from tests.live.differential.operations import OPERATIONS, s3_request
 from tests.live.differential.outcomes import Outcome, describe, flatten
 from tests.live.differential.requests import address
 from tests.support.issuer import key_set
-from tests.support.processes import START_S
 
 _SCRIPT = """
 bucket make docs --conflicts latest --quorum strict --json | /v1/buckets/docs
@@ -75,39 +72,23 @@ def run_commands(node: Node) -> dict[str, Outcome]:
         OPERATIONS["PutBucketPolicy"],
     ):
         node.require(address(request, "site"))
-    outcomes = {}
-    for line in _SCRIPT.strip().splitlines():
-        command, _, probes = map(str.strip, line.partition("|"))
-        done = _run(node, shlex.split(command))
-        seen = {probe: _observe(node, probe, done.stdout) for probe in probes.split()}
-        if "--json" in command and done.returncode == 0:
-            seen["json"] = _shape(json.JSONDecoder().raw_decode(done.stdout or "null")[0])
-        facts = dict(flatten(seen))
-        outcomes[command] = Outcome(done.returncode == 0, done.returncode, facts, done.stderr)
-    return outcomes
-
-
-def _run(node: Node, words: list[str]) -> subprocess.CompletedProcess[str]:
-    environment = {
-        **node.environment,
+    variables = {
         "DYNAMO_ADMIN_TOKEN": ADMIN_TOKEN,
-        "DYNAMO_KEY": ROOT_KEY,
         "DYNAMO_BACKUP_PASSPHRASE": "the passphrase of the backups",
     }
-    if "=" in words[0]:
-        name, _, value = words.pop(0).partition("=")
-        environment[name] = value
-    return subprocess.run(
-        [sys.executable, "-m", "dynamo.cli", *words],
-        env=environment,
-        cwd=node.folder,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=START_S,
-        start_new_session=True,
-    )
+    with node.start_commands(node.folder, **variables) as run:
+        return dict(_run_line(node, run, line) for line in _SCRIPT.strip().splitlines())
+
+
+def _run_line(node: Node, run: RunCommand, line: str) -> tuple[str, Outcome]:
+    command, _, probes = map(str.strip, line.partition("|"))
+    words = shlex.split(command)
+    variables = dict([words.pop(0).split("=")]) if "=" in words[0] else {}
+    status, output, errors = run(words, ROOT_KEY, **variables)
+    seen = {probe: _observe(node, probe, output) for probe in probes.split()}
+    if "--json" in command and status == 0:
+        seen["json"] = _shape(json.JSONDecoder().raw_decode(output or "null")[0])
+    return command, Outcome(status == 0, status, dict(flatten(seen)), errors)
 
 
 def _observe(node: Node, probe: str, output: str) -> Any:

@@ -1,19 +1,14 @@
-"""A node of one build, and a blocking client that sends requests without correcting them.
-
-Only the change and the delete of a bucket are translated, for a build that spells them otherwise.
-"""
+"""A node of one build, and a blocking client that sends requests without correcting them."""
 
 import base64
 import hashlib
 import json
 import os
-import re
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
-from functools import cached_property
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -31,8 +26,8 @@ ROOT_KEY = f"{KEY_ID}.{SECRET}"
 HOST = "localhost"
 SEED = int(os.environ.get("DIFFERENTIAL_SEED", "1"))
 
-RunCommand = Callable[[Sequence[str], str], tuple[int, str, str]]
-"""Takes arguments and a key. Returns the exit status, the output and the error output."""
+RunCommand = Callable[..., tuple[int, str, str]]
+"""Takes arguments, a key and further variables. Returns the exit status and both outputs."""
 
 
 @attrs.frozen
@@ -78,8 +73,6 @@ class Node:
 
     def send(self, request: ClientRequest, key: str = ROOT_KEY) -> Answer:
         """`key` is `ID.SECRET`, `ID.SECRET.TOKEN`, the admin token, or "" for no credentials."""
-        if re.fullmatch("/v1/buckets/[^/]+", request.path) and not self._has_bucket_patch:
-            request = _spell_as_before_1_0(request)
         headers = {name.lower(): value for name, value in request.headers.items()}
         body = request.body
         if request.fields:
@@ -102,11 +95,6 @@ class Node:
     def administer(self, line: str, body: Any = None) -> Answer:
         return self.require(api_request(line, body), ADMIN_TOKEN)
 
-    @cached_property
-    def _has_bucket_patch(self) -> bool:
-        paths = self.administer("GET /openapi.json").json()["paths"]
-        return "patch" in paths["/v1/buckets/{bucket}"]
-
     @property
     def environment(self) -> dict[str, str]:
         """The variables for this build's `dynamo` command, without credentials."""
@@ -121,9 +109,9 @@ class Node:
     def start_commands(self, folder: Path, **variables: str) -> Iterator[RunCommand]:
         """Start one interpreter for many commands of this build, which run in `folder`."""
 
-        def run(arguments: Sequence[str], key: str) -> tuple[int, str, str]:
+        def run(arguments: Sequence[str], key: str, **own: str) -> tuple[int, str, str]:
             credentials = {"DYNAMO_ADMIN_TOKEN" if key == ADMIN_TOKEN else "DYNAMO_KEY": key}
-            print(json.dumps([arguments, credentials]), file=loop.stdin, flush=True)
+            print(json.dumps([arguments, credentials | own]), file=loop.stdin, flush=True)
             return tuple(json.loads(loop.stdout.readline()))
 
         folder.mkdir(exist_ok=True)
@@ -136,16 +124,6 @@ class Node:
             text=True,
         ) as loop:
             yield run
-
-
-def _spell_as_before_1_0(request: ClientRequest) -> ClientRequest:
-    """Return the request with which an earlier build changes or deletes a bucket."""
-    if request.method == "PATCH":
-        return attrs.evolve(request, method="PUT")
-    if request.method == "DELETE":
-        query = tuple(pair for pair in request.query if pair != ("recursive", "true"))
-        return attrs.evolve(request, query=query)
-    return request
 
 
 def _authenticate(request: ClientRequest, key: str) -> tuple[str, Mapping[str, str]]:

@@ -23,7 +23,8 @@ ALIGNED_WITHOUT_HEADINGS = {
 @pytest.mark.long
 def test_each_table_keeps_its_columns():
     old = read_tables(LAST.code)
-    assert ("NAME", "ID", "EXPIRES", "[LAST USED]", "PERMISSIONS") in old.values()
+    assert ("NAME", "ID", "EXPIRES", "LAST USED", "PERMISSIONS") in old.values()
+    assert any("[CODE]" in headings for headings in old.values())
     assert find_changed_tables(old, read_tables(ROOT)) == []
 
 

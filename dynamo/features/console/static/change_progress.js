@@ -84,7 +84,7 @@ export function describeChange() {
  * @param {string} [name] Render it only if this node joins, leaves or regroups.
  */
 export function changeNotice(name) {
-  const {joining = [], leaving = [], regrouping} = readChange() ?? {};
+  const {joining = [], leaving = [], regrouping = []} = readChange() ?? {};
   const shown = describeChange();
   if (!shown || (name && ![...joining, ...leaving, ...regrouping].includes(name))) return nothing;
   return html`<section class="headline is-note change" aria-label="Ring change">
