@@ -16,11 +16,8 @@ from tests.support.sources import ROOT
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("linux", "git", "make")]
 
-COPIED = (
-    ".ci/run",
-    *(f"tests/support/{name}.py" for name in ("census", "changed", "cpu_time", "inputs", "plan")),
-    *(f"tests/support/{name}.py" for name in ("sources", "weekly")),
-)
+MODULES = ("census", "changed", "cpu_time", "inputs", "plan", "sources", "weekly")
+COPIED = (".ci/run", *(f"tests/support/{name}.py" for name in MODULES))
 MAKEFILE = f"""
 test:
 \t{sys.executable} -m pytest -q --census=$(CENSUS) --only=$(ONLY) tests
@@ -33,13 +30,15 @@ census:
 \t[ "$@" != "$$FAILING" ]
 """
 CONFTEST = """
-import os, pytest
+import atexit, os, pytest, signal
 pytest_plugins = ["tests.support.census"]
 @pytest.fixture(autouse=True)
 def note(request):
     name = request.node.name.removeprefix("test_")
     if name == os.environ.get("KILLED"):
-        os._exit(1)
+        os.killpg(0, signal.SIGTERM)
+    if name == os.environ.get("LEAKING"):
+        atexit.register(os._exit, 1)
     with open("ran.txt", "a") as file:
         print(name, file=file)
     assert name != os.environ.get("FAILING")
@@ -72,7 +71,8 @@ def run_ci(folder, *arguments, **variables):
     """Return the exit status, and the names of the tests that ran, in their order."""
     (folder / "ran.txt").write_text("")
     variables |= {"PATH": f"{folder}/.ci:{os.defpath}", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-    done = subprocess.run([folder / ".ci/run", *arguments], env=variables, check=False)
+    command = [folder / ".ci/run", *arguments]
+    done = subprocess.run(command, env=variables, start_new_session=True, check=False)
     return done.returncode, (folder / "ran.txt").read_text().split()
 
 
@@ -149,16 +149,33 @@ def test_a_test_depends_on_the_pages_that_its_helpers_name(checkout, source, pag
     assert Inputs(checkout).list_own(test_file) == {test_file, *pages}
 
 
-@pytest.mark.parametrize("mishap", ["FAILING", "KILLED"])
-def test_a_plain_run_is_whole_and_a_resume_repeats_its_unfinished_file(checkout, mishap):
+@pytest.mark.parametrize(
+    ("mishap", "repeated"),
+    [
+        ("FAILING", ["one", "two"]),
+        ("KILLED", ["one", "two"]),
+        ("LEAKING", ["base", "guide", "importer", "one", "two"]),
+    ],
+)
+def test_a_plain_run_is_whole_and_a_resume_repeats_what_it_has_not_proved(
+    checkout, mishap, repeated
+):
     status, names = run_ci(checkout, **{mishap: "two"})
-    assert (status, sorted({*names, "two"})) == (1, ALL)
-    assert resume(checkout) == ["one", "two"]
+    assert (status != 0, sorted({*names, "two"})) == (True, ALL)
+    assert resume(checkout) == repeated
 
 
-def test_the_census_refuses_results_of_other_inputs(checkout):
+def test_the_census_refuses_results_of_other_inputs_for_good(checkout):
     change(checkout, "docs/guide.md")
     assert run_ci(checkout, "census") == (1, [])
+    (checkout / "docs/guide.md").write_text("")
+    assert resume(checkout) == ["guide", "repository"]
+
+
+def test_a_resume_includes_the_repetitions_once_they_have_run(checkout):
+    (checkout / "build/ci/repetitions.jsonl").touch()
+    change(checkout, "tests/unit/test_pair.py")
+    assert run_ci(checkout, "--resume", FAILING="test-repetitions")[0] == 1
 
 
 @pytest.mark.parametrize("stage", ["check", "docs"])

@@ -25,8 +25,6 @@ def check_rollback(client: NodeClient) -> Iterator[CheckResult]:
         yield CheckResult("note", f"{_OLDEST_RELEASE_TEXT} unknown. {failure.message}")
         return
     yield CheckResult("note", f"{_OLDEST_RELEASE_TEXT} {report['oldest_release'] or 'unknown'}.")
-    for note in report["notes"]:
-        yield CheckResult("note", note)
     for member, reason in report["unchecked"].items():
         yield CheckResult("note", f"{member} {reason}.")
     for obstacle in report["obstacles"]:

@@ -322,10 +322,10 @@ def test_the_doctor_reports_on_rollbacks_on_request_or_in_a_mixed_cluster(
     store: ScriptedNode, version, options, is_shown
 ) -> None:
     store.members = [member("n1", version="1.0.0"), member("n2", version=version)]
-    report = {"oldest_release": "0.13.0", "obstacles": [], "unchecked": {}, "notes": ["A note."]}
+    report = {"oldest_release": "0.13.0", "obstacles": [], "unchecked": {}, "notes": []}
     store.prepare("GET /v1/rollback", Reply(200, report))
     output = run_command("doctor", *options, url=store.url).stdout
-    assert [text in output for text in ("Rollback:", "is 0.13.0", "A note.")] == [is_shown] * 3
+    assert [text in output for text in ("Rollback:", "is 0.13.0")] == [is_shown] * 2
     assert run_command("doctor", "--rollback", "--json", url=store.url).exit_code == 2
 
 

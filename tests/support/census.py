@@ -172,7 +172,7 @@ def read_results(folder: Path) -> list[Result]:
 
 def replace_results(folder: Path, results: Iterable[Result]) -> None:
     for path in folder.glob("*.jsonl"):
-        path.unlink()
+        path.write_text("")  # The file tells a resume that its stage belongs to the run.
     for result in results:
         result.append_to(folder)
 
@@ -261,11 +261,13 @@ def main() -> int:
     inventory = collect(files)
     status = summarize(files, inventory.tests, results, inventory.list_optional(results))
     passed = {each.test for each in results if each.outcome == "passed"}
-    for test in list_wrong_entries(read_substitutes(Path.cwd()), inventory.tests, passed):
+    for test in list_wrong_entries(read_substitutes(), inventory.tests, passed):
         print(f"In tests/weekly.toml, {test} does not exist, or its substitute has not passed.")
         status = 1
     if outdated := {each.file for each in results if not each.is_current(inputs)}:
         print(f"The inputs of {len(outdated)} test files have changed. Run .ci/run --resume.")
+        # These tests may have seen either state, so undoing the change must not revive them.
+        replace_results(options.folder, [each for each in results if each.file not in outdated])
         return 1
     return inventory.status or status
 

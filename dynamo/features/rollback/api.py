@@ -38,7 +38,7 @@ class _RollbackJson(msgspec.Struct):
     """The members that were not checked completely, each with the reason."""
 
     notes: list[str]
-    """What stops working after a rollback, without preventing it."""
+    """Always empty, because nothing stops working after a rollback."""
 
 
 @attrs.define(eq=False)
