@@ -20,7 +20,7 @@ MODULES = ("census", "changed", "cpu_time", "inputs", "plan", "sources", "weekly
 COPIED = (".ci/run", *(f"tests/support/{name}.py" for name in MODULES))
 MAKEFILE = f"""
 test:
-\t{sys.executable} -m pytest -q --census=$(CENSUS) --only=$(ONLY) tests
+\t{sys.executable} -m pytest -q --census=$(CENSUS) --only=$(ONLY) -m "not repetition" tests
 plan:
 \t{sys.executable} -m tests.support.plan $(RESULTS) $(BASE)
 census:
@@ -32,6 +32,8 @@ census:
 CONFTEST = """
 import atexit, os, pytest, signal
 pytest_plugins = ["tests.support.census"]
+def pytest_configure(config):
+    config.addinivalue_line("markers", "repetition")
 @pytest.fixture(autouse=True)
 def note(request):
     name = request.node.name.removeprefix("test_")
@@ -42,6 +44,11 @@ def note(request):
     with open("ran.txt", "a") as file:
         print(name, file=file)
     assert name != os.environ.get("FAILING")
+"""
+WEEKLY = """
+import pytest
+@pytest.mark.repetition(reason="It is slow.")
+def test_weekly(): pass
 """
 FILES = {
     ".ci/install": "#!/bin/sh\n",
@@ -62,6 +69,7 @@ FILES = {
     "tests/unit/test_guide.py": "def test_guide(): open('docs/guide.md').close()\n",
     "tests/unit/test_importer.py": "from tests.unit import test_base\ndef test_importer(): pass\n",
     "tests/unit/test_pair.py": "def test_one(): pass\ndef test_two(): pass\n",
+    "tests/unit/test_weekly.py": WEEKLY,
     "tests/weekly.toml": "",
 }
 ALL = ["base", "guide", "importer", "one", "repository", "two"]
@@ -130,7 +138,8 @@ def test_each_test_depends_on_each_shared_file(checkout, name):
     before = Inputs(checkout)
     change(checkout, name)
     after = Inputs(checkout)
-    assert {before.digest(file) == after.digest(file) for file in after.test_files} == {False}
+    for file in after.test_files:
+        assert before.find_version(file).digest != after.find_version(file).digest
 
 
 @pytest.mark.parametrize(
@@ -165,7 +174,7 @@ def test_a_plain_run_is_whole_and_a_resume_repeats_what_it_has_not_proved(
     assert resume(checkout) == repeated
 
 
-def test_the_census_refuses_results_of_other_inputs_for_good(checkout):
+def test_the_census_refuses_an_edit_and_a_resume_notices_its_undoing(checkout):
     change(checkout, "docs/guide.md")
     assert run_ci(checkout, "census") == (1, [])
     (checkout / "docs/guide.md").write_text("")
@@ -174,7 +183,6 @@ def test_the_census_refuses_results_of_other_inputs_for_good(checkout):
 
 def test_a_resume_includes_the_repetitions_once_they_have_run(checkout):
     (checkout / "build/ci/repetitions.jsonl").touch()
-    change(checkout, "tests/unit/test_pair.py")
     assert run_ci(checkout, "--resume", FAILING="test-repetitions")[0] == 1
 
 

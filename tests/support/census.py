@@ -40,15 +40,13 @@ class Result:
     skip_reason: str = ""
     wall_s: float = 0.0
     cpu_s: float = 0.0
-    inputs: str = ""
-    """The digest of its file's inputs when pytest started."""
+    digest: str = ""
+    written_ns: int = 0
+    """With `digest`, the `Version` of its file's inputs when pytest started."""
 
     @property
     def file(self) -> str:
         return self.test.partition("::")[0]
-
-    def is_current(self, inputs: Inputs) -> bool:
-        return self.inputs == inputs.digest(self.file)
 
     def append_to(self, folder: Path) -> None:
         with (folder / f"{self.stage}.jsonl").open("a") as file:
@@ -93,7 +91,7 @@ class Recorder:
         if report.when not in ("setup", "call"):
             result.wall_s = getattr(report, "wall_s", 0.0)
             result.cpu_s = getattr(report, "cpu_s", 0.0)
-            result.inputs = self._inputs.digest(result.file)
+            result.digest, result.written_ns = self._inputs.find_version(result.file)
             self._pending.pop(report.nodeid).append_to(self._path.parent)
 
     def _print_failure(self, report: pytest.TestReport) -> None:
@@ -139,9 +137,9 @@ class Inventory:
     def pytest_runtestloop(self) -> bool:
         return True  # Run nothing.
 
-    def list_optional(self, results: Sequence[Result]) -> Mapping[str, str]:
-        """Return the repetitions, unless the results are those of a run that includes them."""
-        return {} if any(each.test in self.repetitions for each in results) else self.repetitions
+    def list_optional(self, folder: Path) -> Mapping[str, str]:
+        """Return the repetitions, unless the run in this folder includes their stage."""
+        return {} if any(folder.glob("*repetitions.jsonl")) else self.repetitions
 
 
 def collect(files: Iterable[str]) -> Inventory:
@@ -168,13 +166,6 @@ def pytest_configure(config: pytest.Config) -> None:
 def read_results(folder: Path) -> list[Result]:
     lines = (line for path in folder.glob("*.jsonl") for line in path.read_text().splitlines())
     return [Result(**json.loads(line)) for line in lines]
-
-
-def replace_results(folder: Path, results: Iterable[Result]) -> None:
-    for path in folder.glob("*.jsonl"):
-        path.write_text("")  # The file tells a resume that its stage belongs to the run.
-    for result in results:
-        result.append_to(folder)
 
 
 def print_costs(
@@ -259,15 +250,13 @@ def main() -> int:
     inputs = Inputs(Path.cwd())
     files = {str(file) for file in Path("tests").rglob("test_*.py")}
     inventory = collect(files)
-    status = summarize(files, inventory.tests, results, inventory.list_optional(results))
+    status = summarize(files, inventory.tests, results, inventory.list_optional(options.folder))
     passed = {each.test for each in results if each.outcome == "passed"}
     for test in list_wrong_entries(read_substitutes(), inventory.tests, passed):
         print(f"In tests/weekly.toml, {test} does not exist, or its substitute has not passed.")
         status = 1
-    if outdated := {each.file for each in results if not each.is_current(inputs)}:
+    if outdated := {r.file for r in results if r.digest != inputs.find_version(r.file).digest}:
         print(f"The inputs of {len(outdated)} test files have changed. Run .ci/run --resume.")
-        # These tests may have seen either state, so undoing the change must not revive them.
-        replace_results(options.folder, [each for each in results if each.file not in outdated])
         return 1
     return inventory.status or status
 

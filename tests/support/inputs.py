@@ -9,8 +9,9 @@ import hashlib
 import os
 import re
 import subprocess
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Set
 from pathlib import Path, PurePath
+from typing import NamedTuple
 
 TEST_FILE = re.compile(r"tests/(.+/)?test_[^/]+\.py")
 PAGE = re.compile(r"[^/]+\.md|docs/.+\.(md|png)")
@@ -22,13 +23,23 @@ _ANY_PAGE = re.compile(r"(^|[*\]])\.(md|png)$")
 """Matches a pattern for pages, or the end of a name that is computed."""
 
 
+class Version(NamedTuple):
+    digest: str
+    """It is the same in each clone."""
+
+    written_ns: int
+    """The time of the last write. It reveals an edit that a test has seen, and that was undone."""
+
+
 class Inputs:
     """The files of a checkout, as they were when this was created."""
 
     def __init__(self, root: Path) -> None:
         self._digests: dict[str, str] = {}
+        self._times_ns: dict[str, int] = {}
         self._sources: dict[str, bytes] = {}
         for name in _list_sources(root):
+            self._times_ns[name] = (root / name).stat().st_mtime_ns
             content = (root / name).read_bytes()
             is_executable = os.access(root / name, os.X_OK)
             self._digests[name] = f"{is_executable} {hashlib.sha256(content).hexdigest()}"
@@ -39,13 +50,15 @@ class Inputs:
         self._page_names = {page: PurePath(page).name for page in self._pages}
         self._shared = self._combine(self._digests.keys() - self.test_files - self._pages)
         self._references: dict[str, set[str]] = {}
-        self._results: dict[str, str] = {}
+        self._versions: dict[str, Version] = {}
 
-    def digest(self, test_file: str) -> str:
-        """Return a text that changes with each input of a test file."""
-        if test_file not in self._results:
-            self._results[test_file] = self._shared + self._combine(self.list_own(test_file))
-        return self._results[test_file]
+    def find_version(self, test_file: str) -> Version:
+        """Return a value that changes with each input of a test file."""
+        if test_file not in self._versions:
+            own, shared = self._combine(self.list_own(test_file)), self._shared
+            written_ns = max(shared.written_ns, own.written_ns)
+            self._versions[test_file] = Version(shared.digest + own.digest, written_ns)
+        return self._versions[test_file]
 
     def list_own(self, test_file: str) -> set[str]:
         """Return the test files and pages on which a test file depends."""
@@ -85,9 +98,10 @@ class Inputs:
             return self._pages
         return [page for page, name in self._page_names.items() if name in text]
 
-    def _combine(self, names: Iterable[str]) -> str:
+    def _combine(self, names: Set[str]) -> Version:
         listing = repr([(name, self._digests[name]) for name in sorted(names)])
-        return hashlib.sha256(listing.encode()).hexdigest()[:16]
+        written_ns = max((self._times_ns[name] for name in names), default=0)
+        return Version(hashlib.sha256(listing.encode()).hexdigest()[:16], written_ns)
 
 
 def _list_sources(root: Path) -> list[str]:

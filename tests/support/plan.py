@@ -5,29 +5,35 @@ results that they replace. The tests of a file may share a cluster, so a file is
 """
 
 import argparse
-from collections.abc import Sequence, Set
+from collections.abc import Iterable, Sequence, Set
 from pathlib import Path
 
-from tests.support.census import Result, collect, find_faults, read_results, replace_results
+from tests.support.census import Result, collect, find_faults, read_results
 from tests.support.changed import list_changed_files
 from tests.support.inputs import REPOSITORY_CHECK, Inputs
 
 
-def list_finished_files(inputs: Inputs, results: Sequence[Result]) -> set[str]:
+def list_finished_files(folder: Path, inputs: Inputs, results: Sequence[Result]) -> set[str]:
     """Return the files whose tests have all passed with these inputs."""
-    files = {each.file for each in results if each.is_current(inputs)}
+    outdated = {r.file for r in results if (r.digest, r.written_ns) != inputs.find_version(r.file)}
+    files = {each.file for each in results} - outdated
     if not files:
         return set()
     inventory = collect(files)
-    faults = find_faults(files, inventory.tests, results, inventory.list_optional(results))
-    outdated = {each.file for each in results if not each.is_current(inputs)}
-    faulty = {name.partition("::")[0] for names in faults.values() for name in names}
-    return files - outdated - faulty
+    faults = find_faults(files, inventory.tests, results, inventory.list_optional(folder))
+    return files - {name.partition("::")[0] for names in faults.values() for name in names}
+
+
+def replace_results(folder: Path, results: Iterable[Result]) -> None:
+    for path in folder.glob("*.jsonl"):
+        path.write_text("")  # The file still says that its stage belongs to the run.
+    for result in results:
+        result.append_to(folder)
 
 
 def write_plan(folder: Path, changed_files: Set[str]) -> None:
     inputs, results = Inputs(Path.cwd()), read_results(folder)
-    finished = list_finished_files(inputs, results)
+    finished = list_finished_files(folder, inputs, results)
     replace_results(folder, [each for each in results if each.file in finished])
     pending = inputs.test_files - finished
     failed = {each.file for each in results if each.outcome == "failed"}
