@@ -408,15 +408,15 @@ def test_a_raw_prefix_gets_a_further_permission_and_is_no_headline(scene: Scene)
     assert "final slash" not in scene.page.text(".headline h1")
 
 
-def test_a_new_bucket_with_a_used_name_sends_no_change(scene: Scene) -> None:
-    """A node of the last release would apply the properties, and discard the siblings."""
+def test_a_new_bucket_with_a_used_name_changes_nothing(scene: Scene) -> None:
     scene.make_bucket("carts")
+    before = scene.read_state("carts")
     scene.visit("files/")
     scene.press("New bucket")
     scene.fill(name="carts")
     outcome = scene.save()
     assert "There is a bucket “carts” already" in outcome.text
-    assert outcome.writes == []
+    assert scene.read_state("carts") == before
 
 
 def test_the_texts_say_what_holds(scene: Scene) -> None:

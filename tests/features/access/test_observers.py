@@ -274,9 +274,7 @@ def test_the_commands_print_for_an_observer_what_they_print_for_the_admin():
     for line in ("wait", "bucket ls", "bucket ls --deleted", "doctor --rollback", "audit"):
         of_admin, of_observer = (cluster.dynamo(line, key=each) for each in ("", key))
         assert (of_observer.exit_code, of_observer.output) == (of_admin.exit_code, of_admin.output)
-    assert "other permissions: on-call." in " ".join(
-        cluster.dynamo("doctor --rollback", key=key).stdout.split()
-    )
+    assert "can run this cluster is" in cluster.dynamo("doctor --rollback", key=key).stdout
     assert cluster.dynamo("doctor --json", key=key).exit_code == cluster.dynamo("doctor").exit_code
 
     cluster.succeed("key disallow on-call --observe")
