@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 TEST_FILE = re.compile(r"tests/(.+/)?test_[^/]+\.py")
 PAGE = re.compile(r"[^/]+\.md|docs/.+\.(md|png)")
-REPOSITORY_CHECK = re.compile(r"tests/(mutants/(.+/)?)?test_[^/]+\.py")
+REPOSITORY_CHECK = re.compile(r"tests/(mutants/generated/)?test_[^/]+\.py")
 """These test files may read any file."""
 
 _SOURCE_SUFFIXES = (".cfg", ".ini", ".md", ".py", ".toml")
