@@ -225,7 +225,7 @@ constraints: $(MUTATIONS_STAMP) $(DOCS_STAMP) ## write the versions of all packa
 		$(BIN)/python -m pip freeze --all --exclude pip --exclude-editable; } > constraints.txt
 
 clean: ## remove the environment, caches and the demo's data
-	rm -rf $(VENV) $(LOWEST) $(CLIENTS) $(DEPLOY_TOOLS) $(RECIPES) .venv-bench .venv-tools build dist *.egg-info data/n[1-9]* twisted/plugins/dropin.cache
+	rm -rf $(VENV) $(LOWEST) $(CLIENTS) $(DEPLOY_TOOLS) $(RECIPES) .venv-bench .venv-tools build dist *.egg-info data/n[1-9]* conf/*.store twisted/plugins/dropin.cache
 	rm -rf .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache _trial_temp
 	find dynamo tests -type d -name __pycache__ -prune -exec rm -rf {} +
 

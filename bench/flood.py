@@ -62,7 +62,7 @@ class Load:
                 connection.request(method, path, body)
                 response = connection.getresponse()
                 told = response.read()
-                if response.status not in (200, 300):
+                if response.status not in (200, 300, 409):
                     self.faults.append(f"{method} {size}: {response.status} {told[:200]!r}")
             except OSError as error:
                 self.faults.append(f"{method} {size}: {error!r}")

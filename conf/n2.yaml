@@ -1,6 +1,7 @@
 # Node 2 of three on one machine; conf/node.yaml explains every setting.
 node: {name: n2, data_dir: ../data/n2, zone: z2}
 listen: {api: 127.0.0.1:8002, cluster: 127.0.0.1:7002, s3: 127.0.0.1:9002}
+access: local  # no keys for the clients on this machine
 cluster:
   name: demo
   seeds: [127.0.0.1:7001, 127.0.0.1:7002, 127.0.0.1:7003]

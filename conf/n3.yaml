@@ -1,6 +1,7 @@
 # Node 3 of three on one machine; conf/node.yaml explains every setting.
 node: {name: n3, data_dir: ../data/n3, zone: z3}
 listen: {api: 127.0.0.1:8003, cluster: 127.0.0.1:7003, s3: 127.0.0.1:9003}
+access: local  # no keys for the clients on this machine
 cluster:
   name: demo
   seeds: [127.0.0.1:7001, 127.0.0.1:7002, 127.0.0.1:7003]

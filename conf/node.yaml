@@ -1,6 +1,7 @@
 # The configuration of one node. Start it with: twistd -n dynamo --conf conf/node.yaml
 #
-# This file shows every setting with its default. Only listen.api and listen.cluster are required.
+# This file shows every setting with its default, apart from `access` and the two required ones,
+# listen.api and listen.cluster.
 # If a key or value is invalid, the node does not start, and prints a one-line error with the line
 # number, the key and the fix.
 #
@@ -33,10 +34,9 @@ listen:                    # host:port where this node listens; put IPv6 in quot
   admin: null              # separate admin port, e.g. 127.0.0.1:8101 (TCP). `api` then rejects
                            # requests that need the admin token. null: `api` serves them too
 
-access: null               # open: anyone who can reach a client port has full access
-                           # keys: clients need an access key (docs/guides/access-control.md)
-                           # null: keys if other machines can reach one of these ports, or if the
-                           # cluster requires keys when this node joins; else open, but not to proxies
+access: local              # keys, the default: clients need an access key (docs/guides/access-control.md)
+                           # local: no keys. Only on loopback, and not through a proxy
+                           # open: anyone who can reach a client port has full access
 
 advertise:                 # set these if others reach this node at another address than `listen`,
                            # for example behind NAT, or if `listen` is 0.0.0.0
@@ -60,8 +60,8 @@ tls:                       # PEM files for client connections. null: plain HTTP 
                            # a network that you trust, such as that of one compose file
 
 bootstrap:                 # created before the node becomes ready (docs/guides/containers.md)
-  key_id: null             # an access key that owns all buckets and may create more. If set, `access`
-  key_secret: null         # defaults to keys. Minimum lengths: 3 for the id, 8 for the secret
+  key_id: null             # an access key that owns all buckets and may create more. If set, `access: local`
+  key_secret: null         # requires keys too. Minimum lengths: 3 for the id, 8 for the secret
   key_secret_file: null    # a file with the secret, instead of key_secret
   buckets: []              # e.g. [photos, logs]. Created as if by S3 CreateBucket
 

@@ -38,6 +38,7 @@ def configure(path: str) -> Config:
         {
             "node": {"name": "embedded", "data_dir": path},
             "listen": {"api": API, "cluster": "127.0.0.1:7301"},
+            "access": "local",
         }
     )
 

@@ -20,6 +20,7 @@ start() {  # NAME API S3 CLUSTER
 node: {name: $1, data_dir: $work/$1, processes: 1}
 listen: {api: 127.0.0.1:$2, s3: 127.0.0.1:$3, cluster: 127.0.0.1:$4}
 cluster: {name: $1}
+access: local
 END
     twistd -n --pidfile= dynamo --conf "$work/$1.yaml" > "$work/$1.log" 2>&1 &
     echo $! > "$work/$1.pid"

@@ -18,6 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from dynamo.text.manage_header import manage_headers
 from tests.support.launcher import ROOT, TWISTD, LaunchedProcess, free_ports, node_arguments
 
 TICK = os.sysconf("SC_CLK_TCK")
@@ -61,7 +62,7 @@ def ask(
         else http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s)
     )
     try:
-        connection.request(method, path, body, headers)
+        connection.request(method, path, body, {**manage_headers(method, path), **headers})
         response = connection.getresponse()
         return response.status, response.read()
     except OSError, http.client.HTTPException:

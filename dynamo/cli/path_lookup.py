@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from dynamo.cli_support.path_arguments import Probe, find_file, not_found_error
 from dynamo.cli_support.session import warn
 from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.client.node_client import NodeClient
+from dynamo.client.node_client import SIBLING_STATUSES, NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.text.phrases import escape_control_chars
 
@@ -108,14 +108,20 @@ def read_file_state(
 ) -> StoredFile | None:
     """Read one byte, because a HEAD error has no message. Without content, the size is unknown."""
     condition = {"Range": "bytes=0-0"} if has_content else {"If-None-Match": "*"}
-    response = client.request("GET", path.url_with(**query), headers=condition, accept=(404, 416))
+    response = client.request(
+        "GET", path.url_with(**query), headers=condition, accept=(404, 416, *SIBLING_STATUSES)
+    )
     headers = response.headers
     if response.status in (200, 206):
         size = int(headers.get("Content-Range", f"/{len(response.body)}").rpartition("/")[2])
         return StoredFile(size, headers.get("ETag", "").strip('"'))
     if response.status == 416:
         return StoredFile(0, _EMPTY_ETAG)
-    return None if response.status == 404 else StoredFile(has_siblings=response.status == 300)
+    return (
+        None
+        if response.status == 404
+        else StoredFile(has_siblings=response.status in SIBLING_STATUSES)
+    )
 
 
 def _list_file(client: NodeClient, path: StoredPath) -> StoredFile | None:

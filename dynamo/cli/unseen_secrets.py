@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 
 from dynamo.config import Config, ConfigError, load
 from dynamo.config.environment import apply_overrides, variable_for_setting
-from dynamo.config.first_start import has_lost_secret, with_effective_secret
+from dynamo.config.first_start import MEMBERS_CA_FILE, with_effective_secret
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.config.validation import is_secret
 from dynamo.config.variables import VARIABLE, find_templates, find_unset_variable
@@ -82,6 +82,8 @@ def _lacks_cluster_secret(config: Config) -> bool:
     with suppress(ConfigError, OSError):  # The dry run reports an unusable file.
         config = with_effective_secret(config)
         if config.cluster.secret is None:
-            folder = SecretFolder(config.node.data_dir)
-            return config.cluster.tls.ca is not None or has_lost_secret(config, folder)
+            # Without this file, the node runs without a secret, which its next start refuses.
+            had_secret = is_file(SecretFolder(config.node.data_dir).path / MEMBERS_CA_FILE)
+            is_reachable = not config.listen.cluster.is_loopback
+            return config.cluster.tls.ca is not None or (had_secret and is_reachable)
     return False

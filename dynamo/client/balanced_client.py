@@ -11,7 +11,7 @@ from dynamo.client.attempts import RetryState
 from dynamo.client.balanced_nodes import BalancedNodeList, file_name
 from dynamo.client.login import Login
 from dynamo.client.network_errors import ErrorAdvice, NetworkError
-from dynamo.client.node_client import READ_TIMEOUT_S, NodeClient, Timing, read_all
+from dynamo.client.node_client import READ_TIMEOUT_S, SIBLING_STATUSES, NodeClient, Timing, read_all
 
 READY_TIMEOUT_S = 0.75
 """The timeout of the readiness check for a new or failed address, if another one is available."""
@@ -84,4 +84,4 @@ class BalancedClient(NodeClient):
         response = read_all(self._send(node, "HEAD", path, self._auth_header(node, path)))
         if context := response.headers["X-Dynamo-Context"]:
             attempts.headers["X-Dynamo-Context"] = context
-        return response.status in (200, 300, 404)
+        return response.status in (200, 404, *SIBLING_STATUSES)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from blake3 import blake3
 
 from dynamo.client.failure import Failure
-from dynamo.client.node_client import BLOCK_BYTES, NodeClient, read_all
+from dynamo.client.node_client import BLOCK_BYTES, SIBLING_STATUSES, NodeClient, read_all
 from dynamo.client.paths import StoredPath
 from dynamo.client.request_headers import format_range
 from dynamo.text.phrases import escape_control_chars, format_count, render_local_time, render_size
@@ -163,7 +163,7 @@ class Download:
         if response.status in (200, 206):
             return response
         error_response = read_all(response)
-        if error_response.status == 300:
+        if error_response.status in SIBLING_STATUSES:
             failure = self._client.make_failure(
                 error_response, self._describe_siblings(error_response.json()["versions"])
             )

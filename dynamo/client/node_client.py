@@ -26,6 +26,7 @@ from dynamo.client.network_errors import COMMAND_ADVICE, ErrorAdvice, NetworkErr
 from dynamo.client.node_list import NodeList, display_url
 from dynamo.client.node_release import RELEASE_ADVICE, check_cluster_release
 from dynamo.client.queue_wait import CHECK_INTERVAL_S, RequestTimeoutExtender
+from dynamo.text.manage_header import manage_headers
 from dynamo.text.phrases import escape_control_chars
 
 if TYPE_CHECKING:
@@ -40,6 +41,9 @@ PROBE_TIMEOUT_S = 3.0
 
 PROBE_AFTER_S = 10.0
 """An address is probed unless it has responded within this time."""
+
+SIBLING_STATUSES = (300, 409)
+"""The statuses with which a plain read lists a file's siblings, in 1.0.0 and later."""
 
 BLOCK_BYTES = 256 * 1024
 BODY_BYTES_MAX = 1024**3
@@ -226,6 +230,7 @@ class NodeClient:
         if self.nodes.needs_members:
             self.discover_members()
         path = target.partition("?")[0]
+        headers = {**manage_headers(method, path), **headers}
         attempts = RetryState(
             method, path, headers, self.nodes, self._find_owners(path), has_keepalive=has_keepalive
         )

@@ -4,7 +4,7 @@ from contextlib import suppress
 
 from dynamo.client.download import Download, FileReplaced
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
-from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.node_client import SIBLING_STATUSES, NodeAnswer, NodeClient
 from dynamo.client.node_release import RELEASE_ADVICE
 from dynamo.client.paths import StoredPath
 from dynamo.client.results import (
@@ -32,8 +32,11 @@ def stat_file(
             return parse_stat(file.key, head.headers)
         # Only a GET has an error code or a list of siblings. This one transfers no content.
         url = file.url_with(version=version, r=r)
-        response = client.request("GET", url, headers={"If-None-Match": "*"})
-        sibling = response.json()["versions"][0]["id"] if response.status == 300 else version
+        response = client.request(
+            "GET", url, headers={"If-None-Match": "*"}, accept=SIBLING_STATUSES
+        )
+        has_siblings = response.status in SIBLING_STATUSES
+        sibling = response.json()["versions"][0]["id"] if has_siblings else version
     raise contention_error(file)
 
 

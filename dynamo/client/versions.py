@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import Any
 
-from dynamo.client.node_client import NodeClient
+from dynamo.client.node_client import SIBLING_STATUSES, NodeClient
 from dynamo.client.paging import list_entries
 from dynamo.client.paths import StoredPath
 
@@ -22,10 +22,14 @@ def list_file_versions(client: NodeClient, file: StoredPath) -> Iterator[dict[st
 
 def list_sibling_ids(client: NodeClient, file: StoredPath) -> list[str]:
     """Return the ids of a file's siblings, of which there may be only one."""
-    response = client.request("GET", file.url, headers={"If-None-Match": "*"}, accept=(400, 404))
-    if response.status == 300:
+    response = client.request(
+        "GET", file.url, headers={"If-None-Match": "*"}, accept=(400, 404, *SIBLING_STATUSES)
+    )
+    if response.status in SIBLING_STATUSES:
         return [sibling["id"] for sibling in response.json()["versions"]]
-    only_id = client.request("HEAD", file.url, accept=(400, 404)).headers["X-Dynamo-Version"]
+    only_id = client.request("HEAD", file.url, accept=(400, 404, *SIBLING_STATUSES)).headers[
+        "X-Dynamo-Version"
+    ]
     return [only_id] if only_id else []
 
 

@@ -1,15 +1,14 @@
 """Secure defaults for a node that other machines can reach.
 
 - A new node that bootstraps a cluster generates the cluster secret and an admin token.
-- A new node that joins needs the cluster's secret. A missing or weak secret is accepted only if the
-  cluster is already running that way (`dynamo.config.seed_inquiry`).
-- An existing node starts as before, and logs security warnings.
+- Any other start needs the cluster's secret, or `secret: [null]`. A new node accepts a weak secret
+  only if the cluster is already running (`dynamo.config.seed_inquiry`).
 
-Loopback-only nodes skip all this, but a new one requires keys if its cluster does
-(`dynamo.config.inherited_access`). `dynamo.features.access.setup` does the steps after joining.
+A cluster port on loopback needs no secret. `dynamo.features.access.setup` does the steps after
+joining.
 
-On any address, a node that `dynamo init` has set up founds no second cluster after losing its disk,
-unless its configuration has the secret. The other members can then still contact it.
+On any address, a node does not take a lost data directory for a first start, if it remembers its
+store (`dynamo.config.store_memory`) or `dynamo init` has stored its secret there.
 """
 
 from collections.abc import Callable, Iterable
@@ -20,12 +19,12 @@ import attrs
 import msgspec
 
 from dynamo.config.client_certificates import derive_client_ca_pems
-from dynamo.config.inherited_access import AccessMarkerFiles
 from dynamo.config.rotated_secrets import RotatedSecrets
 from dynamo.config.schema import Config, ConfigError
 from dynamo.config.secret_folder import SecretFolder, new_secret
 from dynamo.config.secret_strength import entropy_bits, is_weak
 from dynamo.config.seed_inquiry import SeedProbeResult, probe_seeds
+from dynamo.config.store_memory import describe_lost_store, read_store_memory
 from dynamo.config.yaml_text import read_text
 from dynamo.kernel.settings import Address
 from dynamo.kernel.wire.member_certificates import make_ca_certificate
@@ -36,13 +35,6 @@ MEMBERS_CA_FILE = "members.pem"
 
 GENERATED_HEADERS = ("# `dynamo init` has written this.", "# `dynamo expand` has written this.")
 """How the commands that store a secret in the data directory mark their configuration files."""
-
-OPEN_ACCESS = "open_access"
-"""The marker file under `secrets/` of a node that joined a cluster without access keys."""
-
-OPEN_ACCESS_TEXT = (
-    "This node has joined a cluster without keys. The setting `access` comes first.\n"
-)
 
 
 @attrs.frozen
@@ -105,10 +97,13 @@ def prepare_secrets(
     """
     folder = folder or SecretFolder(config.node.data_dir)
     is_new = is_data_dir_unused(config.node.data_dir)
-    starts_cluster = not (other_seeds(config) or config.cluster.join_only)
+    has_no_cluster = not (other_seeds(config) or config.cluster.join_only)
+    starts_cluster = has_no_cluster and config.earlier_store is None
     is_first = is_new and starts_cluster
     needs_secret = not config.listen.cluster.is_loopback
-    needs_admin = needs_secret or config.is_exposed or config.access == "keys"
+    needs_admin = needs_secret or config.is_exposed or config.requires_keys
+    if is_new and has_no_cluster:
+        _refuse_lost_store(config)
     configured_secrets = config.cluster.secrets
     rotated = folder.read_rotated()
     config = with_effective_secret(config)
@@ -117,13 +112,10 @@ def prepare_secrets(
         if needs_secret:
             folder.write("cluster", f"{new_secret(random_bytes)}\n")
             config = with_effective_secret(config, folder)
+    if needs_secret:
+        _require_secret(config, is_new=is_new)
     if needs_secret and is_new and not _is_secret_strong_or_off(config):
-        seed_status = probe(other_seeds(config), config.cluster.name)
-        _require_safe_secret(config, seed_status)
-        if seed_status.has_no_keys and config.access is None and config.is_exposed:
-            folder.write(OPEN_ACCESS, OPEN_ACCESS_TEXT)
-    config = with_inherited_access(config)
-    _refuse_lost_secret(config, folder)
+        _refuse_weak_secret(config, probe)
     admin_token = folder.read("admin")
     spare_token = ""
     if admin_token is None and config.cluster.admin_token is None:
@@ -149,27 +141,11 @@ def prepare_secrets(
     )
 
 
-def mark_undecided_access(config: Config) -> None:
-    """Mark a new node that would be open by default. Call this before its store is created."""
-    if config.access is None and not config.is_exposed and is_data_dir_unused(config.node.data_dir):
-        AccessMarkerFiles(config.node.data_dir).write_undecided()
-
-
-def with_inherited_access(config: Config) -> Config:
-    """Apply the `access` that the node has taken from its cluster, unless it sets its own."""
-    if config.access is None and AccessMarkerFiles(config.node.data_dir).needs_keys():
-        return msgspec.structs.replace(config, access="keys")
-    if config.access is None and exists(SecretFolder(config.node.data_dir).path / OPEN_ACCESS):
-        return msgspec.structs.replace(config, access="open")
-    return config
-
-
 def _prepare_member_tls(config: Config, folder: SecretFolder) -> None:
-    """Record that the node has a secret. Raise `ConfigError` for `cluster.tls` without one."""
+    """Write the members' CA file. Raise `ConfigError` for `cluster.tls` without one."""
     cluster = config.cluster
     if cluster.secrets and not cluster.sends_open:
         store_member_authorities(folder, cluster.secrets, cluster.name)
-        folder.write_has_secret_marker()
     if cluster.tls.ca is not None and cluster.accepts_open:
         problem = "needs cluster.secret on all nodes, without null. It encrypts the gossip"
         raise ConfigError("cluster.tls", problem)
@@ -220,38 +196,52 @@ def _is_secret_strong_or_off(config: Config) -> bool:
     return cluster.secret == (None,) or not all(map(is_weak, cluster.secrets))
 
 
-def _require_safe_secret(config: Config, seed_status: SeedProbeResult) -> None:
-    """Raise `ConfigError` for a missing or weak secret, unless the cluster is already running."""
-    secrets = config.cluster.secrets
-    if seed_status.is_running if secrets else seed_status.has_no_secret:
+def _require_secret(config: Config, *, is_new: bool) -> None:
+    """Raise `ConfigError` unless the node has a secret, or is told that there is none."""
+    if config.cluster.secret is not None:
         return
-    if secrets:
-        advice = "Give all nodes the same secret, generated with `openssl rand -hex 32`"
-        if other_seeds(config):
-            advice += (
-                ". If the cluster has this secret already, start one of the nodes in "
-                "cluster.seeds first. None of them responds"
-            )
-        bits = max(map(entropy_bits, secrets))
-        problem = f"can be guessed: it has at most {bits:.0f} of the necessary 128 bits of entropy"
-    else:
-        problem = f"is missing, and other machines can reach {config.listen.cluster}"
-        advice = (
-            "Run `dynamo invite` on a node of the cluster. It prints the secret and the name of "
-            "the cluster, in the command that adds a node"
-        )
-        if not seed_status.is_running:
-            advice = (
-                "No node in cluster.seeds responds. For a new cluster, give all nodes the same "
-                "secret, which `openssl rand -hex 32` generates. For an existing cluster, "
-                "`dynamo invite` on one of its nodes prints it. If you trust everyone who can "
-                "reach this port and want no secret, write `secret: [null]` under cluster"
-            )
+    advice = (
+        "If the cluster has a secret, give it to this node: access keys and encrypted files need "
+        "it. `dynamo invite` on another node prints it. "
+    )
+    if is_new and config.earlier_store is not None:
+        advice = f"{describe_lost_store(config)}. {advice}"
+    elif is_new:
         advice += (
-            f". If this node has run before, {config.node.data_dir} lacks its data. Mount its "
-            "disk, or move the directory back"
+            f"If this node has run before, {config.node.data_dir} lacks its data. Mount its disk, "
+            "or move the directory back. For a new cluster, give all nodes the same secret, which "
+            "`openssl rand -hex 32` generates. "
         )
+    else:
+        advice += "If it never had one, `dynamo expand` creates one. "
+    raise ConfigError(
+        "cluster.secret",
+        f"is missing, and everybody who reaches {config.listen.cluster} could read and change all "
+        f"files. {advice}Only if you trust all of them, write `secret: [null]` under cluster",
+    )
+
+
+def _refuse_weak_secret(
+    config: Config, probe: Callable[[Iterable[Address], str], SeedProbeResult]
+) -> None:
+    """Raise `ConfigError`, unless the cluster is already running."""
+    if probe(other_seeds(config), config.cluster.name).is_running:
+        return
+    advice = "Give all nodes the same secret, generated with `openssl rand -hex 32`"
+    if other_seeds(config):
+        advice += (
+            ". If the cluster has this secret already, start one of the nodes in "
+            "cluster.seeds first. None of them responds"
+        )
+    bits = max(map(entropy_bits, config.cluster.secrets))
+    problem = f"can be guessed: it has at most {bits:.0f} of the necessary 128 bits of entropy"
     raise ConfigError("cluster.secret", f"{problem}. {advice}")
+
+
+def _refuse_lost_store(config: Config) -> None:
+    """Raise `ConfigError` if an empty node has had a store that no other node can give back."""
+    if config.earlier_store is not None and read_store_memory(config.earlier_store).is_alone:
+        raise ConfigError("node.data_dir", describe_lost_store(config))
 
 
 def _refuse_lost_directory(config: Config, folder: SecretFolder) -> None:
@@ -281,34 +271,6 @@ def _refuse_lost_directory(config: Config, folder: SecretFolder) -> None:
             f"not mounted, mount it. If the directory was moved, move it back. {rejoining}"
             f"To start over with a new cluster, rename {file} and run `dynamo init`",
         )
-
-
-def has_lost_secret(config: Config, folder: SecretFolder) -> bool:
-    """Return True if other machines can reach a node that lacks the secret that it once had."""
-    if config.cluster.secret or config.listen.cluster.is_loopback:
-        return False
-    return bool(_list_secret_markers(folder))
-
-
-def _list_secret_markers(folder: SecretFolder) -> list[Path]:
-    return [path for path in (folder.path / MEMBERS_CA_FILE, folder.marker_file) if exists(path)]
-
-
-def _refuse_lost_secret(config: Config, folder: SecretFolder) -> None:
-    """Raise `ConfigError` if the cluster has a secret, and this node has lost it.
-
-    Otherwise a mistake in the configuration would open the cluster port to everybody.
-    """
-    if not has_lost_secret(config, folder):
-        return
-    raise ConfigError(
-        "cluster.secret",
-        "is missing, but this node previously had one. Without it, everybody who reaches "
-        f"{config.listen.cluster} could read and change all files. Give it the secret that it "
-        "had: access keys and encrypted files need it. `dynamo invite` on another node prints "
-        "it. Only if the cluster no longer uses a secret, delete "
-        f"{' and '.join(map(str, _list_secret_markers(folder)))}",
-    )
 
 
 def _certificate_secrets(

@@ -49,7 +49,7 @@ _NESTED_SECTIONS = {
 """The keys of nested sections."""
 
 _INVISIBLE = "has an invisible character; type the key and the spaces before it again"
-_ACCESS = ("open", "keys")
+_ACCESS = ("keys", "local", "open")
 _ADDRESSES = ("listen.api", "listen.cluster", "advertise.api", "advertise.cluster")
 _OPTIONAL_ADDRESSES = ("listen.s3", "listen.admin", "advertise.s3")
 _LISTS = ("cluster.seeds", "advertise.names", "bootstrap.buckets", "http.trusted_proxies")
@@ -102,9 +102,9 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
     node["disks"] = _parse_disk_paths(node.get("disks"), base)
     if access is not None and access not in _ACCESS:
         raise ConfigError(
-            "access", f"{describe_value(access)} is not a kind of access; use open or keys"
+            "access", f"{describe_value(access)} is not a kind of access; use keys, local or open"
         )
-    if access is None and sections["bootstrap"].get("key_id"):
+    if access in (None, "local") and sections["bootstrap"].get("key_id"):
         access = "keys"
     for dotted_key in _PATHS:
         section, _, key = dotted_key.rpartition(".")
@@ -129,6 +129,12 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
         if key != "node.data_dir":
             check_setting(key, attrgetter(key)(config))
     check_setting_consistency(config)
+    if config.access == "local" and config.is_exposed:
+        raise ConfigError(
+            "access",
+            "is local, but other machines can reach listen.api, listen.s3 or listen.admin; use "
+            "keys, as `dynamo expand` does, or listen on 127.0.0.1",
+        )
     return config
 
 

@@ -143,13 +143,9 @@ class Config(Settings, frozen=True, forbid_unknown_fields=True, kw_only=True):
     bootstrap: BootstrapConfig = BootstrapConfig()
     http: HttpConfig = HttpConfig()
 
-    access: Critical[Literal["open", "keys"] | None] = None
-    """The access mode: "open" disables authentication, and "keys" requires an access key.
-
-    With None, keys are required if other machines can reach the node (`is_exposed`), or if its
-    cluster required them when it joined (`dynamo.config.inherited_access`). Otherwise the node is
-    open, but refuses forwarded requests.
-    """
+    access: Critical[Literal["keys", "local", "open"] | None] = None
+    """Whom the node serves without an access key: nobody ("keys" or None), the direct clients of a
+    node on loopback ("local"), or everybody ("open")."""
 
     proxies: Local[Proxies] = Proxies()
     """The proxies for webhooks and mirrors. Fields from here on cannot be set in the file."""
@@ -160,8 +156,15 @@ class Config(Settings, frozen=True, forbid_unknown_fields=True, kw_only=True):
     file: Local[Path | None] = None
     """The configuration file."""
 
+    memory_file: Local[Path | None] = None
+    """Where the node records that it has a store (`dynamo.config.store_memory`)."""
+
     doubts: Local[tuple[str, ...]] = ()
     """Warnings about probable typos (`dynamo.config.suspicious_values`)."""
 
     verbatim: Local[tuple[str, ...]] = ()
     """The keys that are read literally (`dynamo.config.verbatim`)."""
+
+    @property
+    def requires_keys(self) -> bool:
+        return self.access not in ("local", "open")

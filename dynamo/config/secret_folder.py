@@ -4,7 +4,6 @@
     rotated        the secrets since `dynamo secret rotate` (`dynamo.config.rotated_secrets`)
     admin          the admin token, on the node that has started the cluster or has replaced it
     first_key      the first access key, on the node that has made it; the node never reads it
-    open_access    says that the node has joined a cluster without access keys
     name           the name that `dynamo init` has given the cluster
     adopted_name   the name that the node has taken from its seeds, if its configuration has none
     container      the host name of the container that last took over the volume
@@ -14,9 +13,6 @@
 
 Only the node's user can read the directory. The node reads the files at each start, so an
 operator can change them (docs/guides/security.md).
-
-The file `needs_secret` is outside the directory, so even after its loss the node knows that the
-cluster has a secret.
 """
 
 import base64
@@ -38,7 +34,6 @@ from dynamo.kernel.storage.disk.files import check_writable, make_private_direct
 from dynamo.runtime.atomic_file import chown_like, replace_file
 
 SECRET_BYTES = 32
-MARKER_TEXT = "This node has had the secret of its cluster, and does not start without one.\n"
 
 
 def new_secret(random_bytes: Callable[[int], bytes]) -> str:
@@ -57,11 +52,6 @@ class SecretFolder:
     @property
     def path(self) -> Path:
         return self.data_dir / "secrets"
-
-    @property
-    def marker_file(self) -> Path:
-        """The marker file, outside `secrets/`, that records that the node uses a secret."""
-        return self.data_dir / "needs_secret"
 
     def read(self, name: str) -> str | tuple[str | None, ...] | None:
         """Return the secret in a file, a tuple if there are several, or None if it is missing.
@@ -119,10 +109,6 @@ class SecretFolder:
 
     def delete(self, name: str) -> None:
         (self.path / name).unlink(missing_ok=True)
-
-    def write_has_secret_marker(self) -> None:
-        """Record that the cluster has a secret. Raise `ConfigError` on failure."""
-        self._write(self.marker_file, MARKER_TEXT)
 
     def _write(self, path: Path, text: str) -> None:
         try:

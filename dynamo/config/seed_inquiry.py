@@ -1,6 +1,6 @@
 """Blocking, unauthenticated probes of the seeds, run before a new node starts.
 
-A new node does not bootstrap an insecure cluster, but may join an existing one.
+A new node does not bootstrap a cluster with a weak secret, but may join an existing one.
 """
 
 import json
@@ -27,17 +27,15 @@ class SeedProbeResult:
     is_running: bool = False
     """True if a seed accepts connections."""
 
-    has_no_secret: bool = False
-    """True if a member accepts peers without a secret."""
-
     has_no_keys: bool = False
-    """True if the cluster also serves clients without an access key."""
+    """True if the running seeds belong to this cluster, and need neither a secret nor a key."""
 
 
 def probe_seeds(seeds: Iterable[Address], cluster_name: str) -> SeedProbeResult:
     """Probe the seeds. This blocks for a few seconds at most."""
     statuses = _probe_all(seeds, lambda seed: _probe_seed(seed, cluster_name))
-    return max(statuses, key=attrs.astuple, default=SeedProbeResult())
+    running = [status for status in statuses if status.is_running]
+    return min(running, key=attrs.astuple, default=SeedProbeResult())
 
 
 def probe_cluster_name(seeds: Iterable[Address]) -> str | None:
@@ -93,18 +91,13 @@ def _probe_all[T](seeds: Iterable[Address], probe: Callable[[Address], T]) -> li
         return list(threads.map(probe, list(seeds)[:SEEDS_MAX]))
 
 
-def allows_anonymous_access(api: Address) -> bool:
-    """Return True if the API at this address requires no access key."""
-    return _http_get(api, "/v1/cluster")[0] == 200
-
-
 def _probe_seed(seed: Address, cluster_name: str) -> SeedProbeResult:
     status, body = _http_get(seed, "/peer/hello")
     try:
         member = json.loads(body)
         is_open = status == 200 and member["cluster_name"] == cluster_name
         return SeedProbeResult(
-            True, is_open, is_open and allows_anonymous_access(Address.parse(member["api"]))
+            True, is_open and _http_get(Address.parse(member["api"]), "/v1/cluster")[0] == 200
         )
     except ValueError, KeyError, TypeError:
         return SeedProbeResult(is_running=status is not None)

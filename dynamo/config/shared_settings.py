@@ -75,7 +75,8 @@ def settings_for_new_node(config: Config) -> NewNodeSettings:
     changed_values = {
         key: value
         for key, value in read_shared_settings(config).items()
-        if value != SHARED[key].default
+        # The new node may listen on other addresses.
+        if value != SHARED[key].default and (key, value) != ("access", "local")
     }
     file_keys = tuple(key for key, value in changed_values.items() if _refers_to_file(value))
     values = {

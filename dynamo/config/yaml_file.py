@@ -27,6 +27,7 @@ from dynamo.config.secret_files import (
     read_secrets,
 )
 from dynamo.config.seed_inquiry import probe_seeds
+from dynamo.config.store_memory import with_store_memory
 from dynamo.config.suspicious_values import (
     find_ambiguous_values,
     find_comments,
@@ -83,13 +84,14 @@ def load(
     warnings = [_format_typo_warning(locate(typo), is_in_use) for typo in typos]
     warnings += [_format_typo_warning(locate(ambiguity), False) for ambiguity in ambiguities]
     verbatim_warnings = (_verbatim_warning(config, key) for key in config.verbatim)
-    return msgspec.structs.replace(
+    config = msgspec.structs.replace(
         config,
         file=None if source == NO_FILE else file,
         proxies=Proxies.read(environ),
         file_with_secrets=file if has_literal_secrets(file_values) else None,
         doubts=(*config.doubts, *warnings, *verbatim_warnings),
     )
+    return with_store_memory(config, environ)
 
 
 def resolve_config(

@@ -2,6 +2,7 @@
 
 import json
 from typing import Any
+from urllib.parse import urlsplit
 
 import attrs
 from treq.client import HTTPClient
@@ -11,6 +12,7 @@ from twisted.internet.error import ConnectError, ConnectionClosed
 from twisted.web.client import Agent, HTTPConnectionPool, RequestTransmissionFailed, ResponseFailed
 
 from dynamo.runtime.node_reactor import INodeReactor
+from dynamo.text.manage_header import manage_headers
 
 CONNECT_SECONDS = 2.0
 REQUEST_SECONDS = 15.0
@@ -69,5 +71,6 @@ class DemoClient:
             return DemoResponse(0, str(error).encode())
 
     async def _exchange(self, method: str, url: str, body: bytes | None) -> DemoResponse:
-        response = await self._http.request(method, url, data=body)
+        headers = manage_headers(method, urlsplit(url).path)
+        response = await self._http.request(method, url, headers={**headers}, data=body)
         return DemoResponse(response.code, await response.content())

@@ -108,11 +108,9 @@ class _LauncherProcess:
             if node_name == name:
                 os.kill(pid, signal.Signals[action])
 
-    def _start(self, name: str, conf_path: str, log_path: str, access: str = "") -> None:
+    def _start(self, name: str, conf_path: str, log_path: str) -> None:
         pid = os.fork()
         if not pid:
-            if access:
-                os.environ["DYNAMO_ACCESS"] = access
             self._run_node_in_fork(name, conf_path, log_path)
         self._names[pid] = name
         self._report_event(name, pid, "started")

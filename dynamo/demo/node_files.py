@@ -89,6 +89,7 @@ def add_node(configs: Sequence[Config]) -> str:
             "secret": first_config.cluster.secret,
             "partitions": first_config.cluster.partitions,
         },
+        access=first_config.access,
         replication={"n": first_config.replication.n},
     )
     return str(path)
@@ -101,6 +102,7 @@ def _write_config(
     sections = {
         "node": {"name": name, "data_dir": name, "zone": name.replace("n", "z")},
         "listen": {key: str(address) for key, address in listen.items()},
+        "access": "local",
         "gossip": {"profile": "local"},
         **sections,
     }
@@ -117,6 +119,8 @@ def _write_config(
 def delete_data(config: Config) -> None:
     """Delete the data of a node that has left the ring, so that it can join again as a new one."""
     shutil.rmtree(config.node.data_dir, ignore_errors=True)
+    if config.memory_file is not None:
+        config.memory_file.unlink(missing_ok=True)
 
 
 def delete_generated_config(path: str) -> None:

@@ -18,7 +18,6 @@ from twisted.protocols.basic import LineOnlyReceiver
 from twisted.python.failure import Failure
 
 from dynamo.config import Config
-from dynamo.config.first_start import with_inherited_access
 from dynamo.runtime.paths import exists
 
 TAIL_BYTES = 4096
@@ -127,10 +126,7 @@ class LauncherConnection(LineOnlyReceiver):
     def start(self, node: NodeProcess) -> None:
         self._nodes[node.name] = node
         node.log.parent.mkdir(parents=True, exist_ok=True)
-        # A node that is only open by default would refuse the requests of a forwarded port.
-        config = with_inherited_access(node.config)
-        access = "open" if config.access is None and not config.is_exposed else ""
-        self._send("start", node.name, node.conf, str(node.log), access)
+        self._send("start", node.name, node.conf, str(node.log))
 
     def send_signal(self, node: NodeProcess, name: str) -> None:
         """Send a signal such as "SIGTERM", unless the process has ended."""

@@ -200,7 +200,6 @@ class AdmissionQueue:
             start = self._remove(request)
             # After a half-close, a read is still served, and the router rejects a write.
             if not (request.is_disconnected or request.finished):
-                request.waited_s += now - request.queued_at
                 self.limit.add(request, now)
                 start(request)
                 return

@@ -31,7 +31,13 @@ from dynamo.http.port import Port
 from dynamo.http.request import Request
 from dynamo.http.request_body import UNREAD_MAX, BufferedBody, StreamingBody, incomplete_body_error
 from dynamo.http.request_head import RequestHead
-from dynamo.http.response_channel import FRESH_S, READ_BYTES, ResponseChannel, close_now
+from dynamo.http.response_channel import (
+    FRESH_S,
+    READ_BYTES,
+    RETRANSMITTED_S,
+    ResponseChannel,
+    close_now,
+)
 from dynamo.http.usage_counter import PROGRESS_BYTES
 from dynamo.runtime import stalls
 
@@ -388,7 +394,7 @@ class Channel(ResponseChannel):
     def _begin_request(self, head: RequestHead) -> None:
         """Start a request. The handler runs immediately, or once a small body is buffered."""
         request = self._request = Request(self, head)
-        if request.started - self.earliest_sent_at >= FRESH_S:
+        if request.started - self.earliest_sent_at >= RETRANSMITTED_S:
             self.send_quick_ack()
         self.persistent = head.keep_alive and not (self._is_last or self.guest or self.site.closing)
         length = head.length

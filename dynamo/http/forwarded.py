@@ -29,6 +29,8 @@ PROXY_HEADERS = frozenset(
         *(b"forwarded", b"via", b"x-forwarded-for", b"x-forwarded-host", b"x-forwarded-proto"),
         *(b"x-forwarded-port", b"x-forwarded-scheme", b"x-forwarded-server", b"x-real-ip"),
         *(b"x-client-ip", b"true-client-ip", b"cf-connecting-ip", b"cdn-loop"),
+        *(b"x-forwarded-prefix", b"x-forwarded-ssl", b"x-forwarded-protocol", b"x-forwarded-user"),
+        *(b"x-envoy-external-address", b"tailscale-funnel-request", b"fly-client-ip"),
     )
 )
 """Headers which show that a request was forwarded, whether or not its proxy is trusted."""

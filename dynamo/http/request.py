@@ -29,7 +29,7 @@ from dynamo.http.port import NO_BODY_STATUSES, Port
 from dynamo.http.query import parse_query
 from dynamo.http.request_body import BufferedBody, StreamingBody, incomplete_body_error
 from dynamo.http.request_head import RequestHead
-from dynamo.http.response_channel import FRESH_S, ResponseChannel
+from dynamo.http.response_channel import ResponseChannel
 from dynamo.http.route_description import UNDESCRIBED, RouteDescription
 from dynamo.http.send_turns import SendAllowance
 from dynamo.http.shared_caches import add_private_headers
@@ -38,8 +38,6 @@ from dynamo.runtime.timeline import CLIENT, RequestTimeline, begin_transfer, tra
 from dynamo.text.setting_changes import ChangeWarning, SettingChange
 
 EMPTY_BODY = BufferedBody(b"")
-DELAYED_S = 0.05
-"""After this wait, a client may have given up, and sent its next write through a shorter queue."""
 
 SEND_BYTES = 256 * 1024
 """Maximum bytes written between backpressure checks."""
@@ -214,9 +212,6 @@ class Request(WebRequest):
     is_shed: bool = False
     """True if the node has dropped the request under load, before it had any effect."""
 
-    waited_s: float = 0.0
-    """The time spent in queues, where later requests may have overtaken this one."""
-
     def __init__(self, channel: ResponseChannel, head: RequestHead) -> None:
         super().__init__(channel, parsePOSTFormSubmission=False)  # type: ignore[arg-type]
         del self.requestHeaders  # Replaced by the lazy property below.
@@ -281,13 +276,13 @@ class Request(WebRequest):
 
     def is_local(self) -> bool:
         """Return True if the client is on this machine. That of a forwarded request never is."""
-        return self._is_loopback() and not self.is_forwarded
+        return self._is_loopback() and not (self.is_forwarded or self.head.http10)
 
     def _is_loopback(self) -> bool:
         host = getattr(self.client, "host", "")
         return host.startswith("127.") or host in ("::1", "::ffff:127.0.0.1")
 
-    def check_client_left(self, age_s: float = FRESH_S) -> bool:
+    def check_client_left(self) -> bool:
         """Return True if the client has disconnected; see `ResponseChannel.has_client_left`.
 
         Handlers call this just before a write, so it also rechecks authorization and may raise
@@ -295,8 +290,7 @@ class Request(WebRequest):
         """
         if self.access.is_provisional:
             self.access.confirm()
-        grace_s = 0.0 if self.waited_s > DELAYED_S else age_s
-        return self.is_disconnected or self.channel.has_client_left(grace_s)
+        return self.is_disconnected or self.channel.has_client_left()
 
     def record_deletion(self, bucket: str, key: str, version_id: str = "") -> DeletionAudit:
         """Return a context manager that records a file deletion for the audit log."""

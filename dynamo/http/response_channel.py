@@ -36,7 +36,10 @@ AHEAD_BYTES = 16 * 1024
 """With this many unread bytes in the socket, the server is the bottleneck, not the client."""
 
 FRESH_S = 0.5
-"""Requests younger than this skip the disconnect check, since no client times out so soon."""
+"""The age at which a read makes the node probe a half-closed connection."""
+
+RETRANSMITTED_S = 0.2
+"""TCP's shortest retransmission timeout. An older request may have a FIN waiting for its ACK."""
 
 TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 """The socket option's number on Linux, for builds of Python that lack the name."""
@@ -218,14 +221,12 @@ class ResponseChannel(Protocol):
             with suppress(OSError):
                 self._tcp.socket.shutdown(socket.SHUT_RD)
 
-    def has_client_left(self, age_s: float = FRESH_S) -> bool:
-        """Return True if the request may be `age_s` seconds old and its client has disconnected.
+    def has_client_left(self) -> bool:
+        """Return True if the client has disconnected.
 
         After a process or network stall, the socket may hold both the request and the FIN. The
         reactor delivers the request first, so peek at the socket. A half-close also counts.
         """
-        if self.site.reactor.seconds() - self.earliest_sent_at < age_s:
-            return False
         sock = self.find_socket()
         if sock is None:
             return False

@@ -122,6 +122,10 @@ class RouteDescription:
     unaudited: str = ""
     """Why requests are not audited as changes. A route with a safe method needs no reason."""
 
+    unmanaged: str = ""
+    """Why a change needs no `Dynamo-Manage` header (`dynamo.http.manage_header`). A route with the
+    tag `Files`, or one that is `READ_ONLY`, needs no reason."""
+
     def __call__[Handler: Callable[..., Any]](self, handler: Handler) -> Handler:
         setattr(handler, _ATTRIBUTE, self)  # Klein copies it to the endpoint.
         return handler

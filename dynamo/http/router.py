@@ -21,15 +21,12 @@ from dynamo.http.browser_guard import without_page_origin
 from dynamo.http.connections import ADMIN_KEY
 from dynamo.http.cors import CorsPolicy, intended_method
 from dynamo.http.gate import OPERATOR_NEEDS, Gate
+from dynamo.http.manage_header import check_manage_header
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS
-from dynamo.http.route_description import UNDESCRIBED, RouteDescription, description_of
+from dynamo.http.route_description import READ_ONLY, UNDESCRIBED, RouteDescription, description_of
 from dynamo.http.routes import ApiRoutes, RestOfPathConverter
 from dynamo.runtime import timeline
-
-STALE_WRITE_S = 2.0
-"""Write requests older than this are dropped if the client has disconnected. The margin allows for
-clients that half-close immediately. Routes that store files use a stricter limit."""
 
 RESERVED_UPLOADS = 16
 """A key with this few connections may start uploads until the memory is used up entirely."""
@@ -185,7 +182,7 @@ class Router:
         if authorization is None:
             return execute(endpoint, request, **arguments)
         run_handler = partial(execute, endpoint, request, **arguments)
-        return Deferred.fromCoroutine(_run_when_authorized(authorization, run_handler))
+        return Deferred.fromCoroutine(_run_when_authorized(request, authorization, run_handler))
 
     def _match_cors_route(self, request: Request) -> RouteMatch | None:
         """Return the route of a page's request or preflight, if CORS rules can open it."""
@@ -230,26 +227,30 @@ class Router:
         return route_match
 
     def _admit(self, request: Request, arguments: Mapping[str, Any]) -> Awaitable[None] | None:
-        """Reject stale writes, then return the result of `Gate.check`."""
+        """Reject a request that may not run. Await the result unless it is None."""
         is_change = request.method not in SAFE_METHODS and not request.route.startswith(PEER_ROUTES)
-        if is_change and request.check_client_left(STALE_WRITE_S):
+        if is_change and request.description.unaudited != READ_ONLY and request.check_client_left():
             # The request may have waited in the socket during a process pause, while the client
             # made newer writes through another node. Peer requests are safe to apply late.
             request.is_shed = True
             raise ClientLeft
         try:
-            return None if self._gate is None else self._gate.check(request, arguments)
+            authorization = None if self._gate is None else self._gate.check(request, arguments)
+            if authorization is None:
+                check_manage_header(request)
         except DynamoError as error:
             error.is_rejection = True
             raise
+        return authorization
 
 
 async def _run_when_authorized(
-    authorization: Awaitable[None], run_handler: Callable[[], Any]
+    request: Request, authorization: Awaitable[None], run_handler: Callable[[], Any]
 ) -> Any:
     """Run a handler after asynchronous authorization."""
     with marking_rejections():
         await authorization
+        check_manage_header(request)
     result = run_handler()
     return await result if isinstance(result, Deferred) else result
 

@@ -369,6 +369,10 @@ class Settings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     limits: LimitsConfig = LimitsConfig()
     repair: RepairConfig = RepairConfig()
 
+    earlier_store: Local[Path | None] = None
+    """The file which shows that this node has had a store, so that it must not found another. It
+    is no setting (`dynamo.config.store_memory`)."""
+
     @property
     def is_exposed(self) -> bool:
         """True if clients on other machines can reach this node."""

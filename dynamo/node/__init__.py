@@ -14,7 +14,7 @@ from functools import partial
 
 from dynamo.config import Config
 from dynamo.config.cores import find_cpu_limited_cgroups
-from dynamo.config.first_start import Preparation, mark_undecided_access, prepare_secrets
+from dynamo.config.first_start import Preparation, prepare_secrets
 from dynamo.config.machine_check import is_foreign_address
 from dynamo.config.member_settings import member_directory
 from dynamo.config.verbatim import record_verbatim
@@ -86,7 +86,6 @@ def open_data_directory(
     if config.node.process == 0:
         make_private_directory(str(config.node.data_dir))
         record_verbatim(config.node.data_dir, config.verbatim)
-        mark_undecided_access(config)
     is_missed = may_hold_only_replica(config, host.host_directory if host else None)
     host_dir = host.host_directory if host else config.node.data_dir
     neighbor_dirs = [member_directory(host_dir, index) for index in range(config.node.processes)]

@@ -1,11 +1,12 @@
 """Builds a node's client-facing ports: the REST API, S3 and the admin port."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
 from dynamo.config import Address, Config
 from dynamo.config.client_certificates import issue_chain
+from dynamo.errors import AccessDenied
 from dynamo.features.access.proxies import OpenNodeGuard
 from dynamo.features.access.rest_cors import RestCorsPolicy
 from dynamo.features.access.service import AccessControl
@@ -19,6 +20,7 @@ from dynamo.http.certificates import (
     load_client_port_cert,
 )
 from dynamo.http.client_ports import ClientPorts
+from dynamo.http.errors import HttpResponse
 from dynamo.http.forwarded import TrustedProxies
 from dynamo.http.gate import Gate, NoAdminGate
 from dynamo.http.optional_tls import OptionalTlsFactory
@@ -38,10 +40,8 @@ def build_client_ports(
     apps: Sequence[ApiRoutes],
     s3: ApiRoutes | None,
     trusted_proxies: Sequence[str],
-    inherited_access: Gate | None,
 ) -> ClientPorts:
-    """Build the ports without opening them. `s3` is None without an S3 port. `inherited_access`
-    guards a new node that may yet have to require keys."""
+    """Build the ports without opening them. `s3` is None without an S3 port."""
     gate: Gate | None = access.gate
     settings = kernel.settings
     make_site = kernel.limits.build_client_site
@@ -52,7 +52,6 @@ def build_client_ports(
     node = settings.node.host
     describe_api_error = partial(describe_api_port_error, node=node if gate is None else "")
     cors = RestCorsPolicy(kernel.coordinator, requires_keys=gate is not None)
-    gate = gate or inherited_access
     if listen.admin is not None:
         sites.append((listen.admin, make_site(apps, api_guard, gate, describe_api_error)))
         gate = NoAdminGate(gate)
@@ -64,9 +63,11 @@ def build_client_ports(
         if access.gate is not None:
             site.charge_to_key = access.gate.limits.charge_early
     if listen.s3 is not None and s3 is not None:
-        sites.append((listen.s3, _build_s3_site(kernel, access, s3, s3_guard, inherited_access)))
+        sites.append((listen.s3, _build_s3_site(kernel, access, s3, s3_guard)))
     for _, site in sites:
         site.trusted_proxies = TrustedProxies(trusted_proxies)
+        if access.may_be_meant_local:
+            site.describe_error = partial(_advise_local_access, site.describe_error)
 
     def make_factory(site: Site) -> Any:
         if certificate is None:
@@ -81,12 +82,18 @@ def build_client_ports(
     return ClientPorts(reactor, sites, make_factory)
 
 
-def _build_s3_site(
-    kernel: Kernel, access: AccessControl, s3: ApiRoutes, guard: Guard, gate: Gate | None
-) -> Site:
+def _advise_local_access(
+    describe: Callable[[BaseException, bytes], HttpResponse], error: BaseException, path: bytes
+) -> HttpResponse:
+    if isinstance(error, AccessDenied) and error.code in ("no_credentials", "unknown_key"):
+        error.advice = "To serve this machine without keys, set `access: local` on the node."
+    return describe(error, path)
+
+
+def _build_s3_site(kernel: Kernel, access: AccessControl, s3: ApiRoutes, guard: Guard) -> Site:
     from dynamo.features.s3.access.cors import S3RefusalCors  # Slow to import.
 
-    site = kernel.limits.build_client_site([s3], guard, gate, describe_error)
+    site = kernel.limits.build_client_site([s3], guard, None, describe_error)
     host_names = site_hosts(kernel).names
     site.refusal_cors = S3RefusalCors(kernel.storage.buckets, host_names)
     if access.gate is not None:

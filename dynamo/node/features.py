@@ -109,6 +109,7 @@ from dynamo.kernel.coordinator.replicas import Replicas
 from dynamo.kernel.hosts import host_of
 from dynamo.node.messages import PEER_MESSAGES
 from dynamo.node.observers import RequestObservers
+from dynamo.node.store_memory import StoreMemoryWriter
 from dynamo.ops.capacity.plans import SpacePlanner
 from dynamo.ops.problems.self_check import ProblemSource
 from dynamo.rest.openapi.document import BUCKET_DELETES, FILE_WRITES, ExtraErrors
@@ -189,7 +190,8 @@ class FeatureServices:
         self.secret_check = SecretCheck(
             sealing_keys, kernel.env.reactor, requires_keys=self.access.requires_keys
         )
-        self.settings = SettingsDriftChecker(kernel, preparation, self.access)
+        self.settings = SettingsDriftChecker(kernel, preparation.config, self.access)
+        self._store_memory = StoreMemoryWriter(kernel, preparation.config)
         self.aside = AsideService(kernel, self.erasure_coding.freeing.set_aside)
         _add_access_to_meetings(kernel, config, self.access)
         self.merge_conflicts = MergeConflictService(coordinator, self.access.keys)
@@ -202,7 +204,7 @@ class FeatureServices:
         kernel.replica.local.handlers |= {
             AuditSearch: self.audit.search,
             FeedWake: self.changes.waiters.wake,
-            ObstaclesRead: list_obstacles,
+            ObstaclesRead: partial(list_obstacles, self._preparation.config),
             ScrubSlice: ScrubSliceHandler(kernel, self.erasure_coding).handle,
             TraceRead: partial(self._tracer.read, kernel.limits.running),
             UsageHistoryRead: self.usage.read_history,
@@ -220,9 +222,7 @@ class FeatureServices:
     @property
     def startup_sources(self) -> tuple[ProblemSource, ...]:
         """The sources of problems that can fail the readiness check."""
-        inherited_access = self.settings.inherited_access
-        sources = (self.secret_check, self.bootstrap)
-        return sources if inherited_access is None else (*sources, inherited_access)
+        return self.secret_check, self.bootstrap
 
     @property
     def problem_sources(self) -> tuple[ProblemSource, ...]:
@@ -255,11 +255,13 @@ class FeatureServices:
             if self._preparation.starts_cluster and not self._kernel.storage.node_state.actor:
                 log_new_cluster(self._preparation)
             self.access.setup.start()
+            self._store_memory.start()
             self.disks.start()
 
     async def stop(self) -> None:
         """Stop the background services, and complete pending long polls."""
         self.access.setup.stop()
+        self._store_memory.stop()
         self.bootstrap.stop()
         self.secret.stop()
         self.secret_check.stop()

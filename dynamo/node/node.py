@@ -108,7 +108,6 @@ class Node(Service):
             apps,
             s3,
             self.config.http.trusted_proxies,
-            features.settings.inherited_access,
         )
         for _, site in self.client_ports.sites:
             site.usage = features.usage

@@ -30,6 +30,11 @@ def log_startup(config: Config, *, requires_keys: bool) -> None:
         cluster=listen.cluster,
         where=config.node.data_dir,
     )
+    if config.access is None and not config.is_exposed:
+        log.info(
+            "Clients need an access key, because `access` is not set. To serve the clients on this "
+            "machine without one, set `access: local`."
+        )
     for warning in security_warnings(config, requires_keys=requires_keys):
         log.warn("{warning}", warning=warning)
     _warn_of_other_owner(config)

@@ -10,6 +10,11 @@ from pathlib import Path
 UNIT_FILE = "/etc/systemd/system/dynamo.service"
 ENVIRONMENT_FILE = "/etc/dynamo/environment"
 
+MEMORY_VARIABLE = "_DYNAMO_MEMORY_DIR"
+"""Names the directory for `dynamo.config.store_memory`. A DYNAMO_ variable would be a setting."""
+
+MEMORY_DIR = "/var/lib/dynamo-memory"
+
 
 def is_run_by(unit_file: str, conf: str) -> bool:
     """Return True if a unit runs the node of a configuration file."""
@@ -33,4 +38,6 @@ def read_service_variables() -> dict[str, str]:
 
 def add_service_variables(conf: str, environ: Mapping[str, str]) -> Mapping[str, str]:
     """Return the environment in which a command reads `conf` as its node does."""
-    return {**read_service_variables(), **environ} if is_run_by(UNIT_FILE, conf) else environ
+    if not is_run_by(UNIT_FILE, conf):
+        return environ
+    return {MEMORY_VARIABLE: MEMORY_DIR, **read_service_variables(), **environ}

@@ -110,11 +110,11 @@ class Cluster:
     def get(self, key: str, *, at: str = "", **options: Any) -> Found:
         """Return all siblings of a key, and their context. The arguments are those of `put`."""
         response = self.send_request(
-            at, self._object_request(b"GET", key, options), (200, 300, 404)
+            at, self._object_request(b"GET", key, options), (200, 404, 409)
         )
         siblings = [response.body] if response.status == 200 else []
-        if response.status == 300:
-            # Status 300 only lists the siblings, so get each of them.
+        if response.status == 409:
+            # Status 409 only lists the siblings, so get each of them.
             for version in msgspec.json.decode(response.body)["versions"]:
                 request = self._object_request(b"GET", key, {**options, "version": version["id"]})
                 siblings.append(self.send_request(at, request, (200,)).body)

@@ -14,6 +14,7 @@ _RANDOM_TEXT = re.compile(r"[\w+/=-]{32,}")
 _SECRET_FIELD = re.compile(r"(secret|token|password|url)$")
 _SECRET_HEADER = r"(?:x-amz-security-token|x-amz-[a-z-]+-customer-key|authorization|cookie)"
 _SIGNED_SECRET = re.compile(rf"(?im)(^{_SECRET_HEADER}:).*|((?:^|&){_SECRET_HEADER}=)[^&\n]*")
+_TARGET_TEXT = re.compile(r'(The target returned [0-9]+[^:"]*): "[^"]*"?')
 _LINK_SECRET = re.compile(r"(?i)((?:Signature|Security-Token)(?:=|%(?:25)*3D))[^&]+")
 
 
@@ -47,6 +48,16 @@ def redact_signed_text(text: str) -> str:
 def redact_link(path: str) -> str:
     """Hide the signature in a path. A client that escapes a presigned URL sends it as the name."""
     return _LINK_SECRET.sub(rf"\1{HIDDEN}", path)
+
+
+def quote_target_text(text: str) -> str:
+    """Put what a mirror's target has said into the quotes that `redact_target_text` looks for."""
+    return '"{}"'.format(text.rstrip(".").replace('"', "'")) if text else ""
+
+
+def redact_target_text(error: str) -> str:
+    """Hide the target's own words in a mirror's error. They may repeat any part of a request."""
+    return _TARGET_TEXT.sub(r"\1", error)
 
 
 def is_secret_field(path: str) -> bool:

@@ -113,7 +113,7 @@ class Store(ServedCluster):
         """Return the contents of a file: none, one, or those of its siblings."""
         path = f"{bucket}/objects/{key}"
         response = self.send("GET", path)
-        if response.status != 300:
+        if response.status != 409:
             return [response.body.decode()] if response.status == 200 else []
         ids = [sibling["id"] for sibling in json.loads(response.body)["versions"]]
         return sorted(self.send("GET", f"{path}?version={each}").body.decode() for each in ids)

@@ -233,7 +233,8 @@ def check_exposed_node(store, settings: str, *, is_running: bool) -> tuple[int, 
     api, cluster = free_ports(2)
     api = store.url.rpartition(":")[2] if is_running else api
     Path("data/chunks/tmp").mkdir(parents=True, exist_ok=True)
-    Path("data/needs_secret").touch()
+    Path("data/secrets").mkdir(exist_ok=True)
+    Path("data/secrets/members.pem").touch()
     Path("data/verbatim").touch()
     Path("node.yaml").write_text(
         f"node: {{name: n1, data_dir: data}}\n{settings}\n"

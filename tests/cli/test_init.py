@@ -61,6 +61,26 @@ def test_a_node_advertises_the_ports_that_it_listens_on(settings, advertised) ->
     ]
 
 
+@pytest.mark.parametrize(
+    ("options", "seed_status", "access"),
+    [
+        ("", None, "local"),
+        ("--set=listen.api=192.0.2.1:8001", None, None),
+        ("--join=127.0.0.1:7002", 200, "local"),
+        ("--join=127.0.0.1:7002", 403, None),
+        ("--join=127.0.0.1:7002", None, None),
+    ],
+)
+def test_a_node_on_loopback_needs_no_keys_unless_its_cluster_may(
+    answers, options, seed_status, access
+):
+    if seed_status:
+        answers["/peer/hello"] = 200, b'{"cluster_name": "ours", "api": "127.0.0.1:8002"}'
+        answers["/v1/cluster"] = seed_status, b""
+    assert init("--name=n1", "--address=127.0.0.1", *options.split()) == ""
+    assert load("node.yaml", host_name="host").access == access
+
+
 def test_a_bound_interface_is_advertised_instead_of_a_detected_one(monkeypatch) -> None:
     monkeypatch.setattr("dynamo.cli.setup.init.choose_address", lambda _: "192.0.2.1")
     assert run_command("init", "--no-start", "--set=listen.cluster=10.0.0.1:7005").exit_code == 0
@@ -359,12 +379,14 @@ def test_only_a_node_that_others_can_reach_invites_them() -> None:
     assert "Other machines cannot reach 127.0.0.1:7001" in run_command("invite").stderr
 
 
-def test_a_cluster_without_a_secret_is_joined_without_one(answers) -> None:
+def test_a_cluster_without_a_secret_is_joined_only_with_that_setting(answers) -> None:
     answers["/peer/hello"] = 200, b'{"cluster_name": "demo", "api": "192.0.2.2:8001"}'
-    assert "needs the secret" in init("--join", "192.0.2.2:7001", "--set", "cluster.name=other")
-    assert init("--join", "192.0.2.2:7001") == ""
-    assert run_command("invite").stdout == f"dynamo init --join 192.0.2.1:7001 {JOIN_ONLY}\n"
-    answers["/peer/hello"] = 401, b"{}"
+    assert "needs the secret" in init("--join", "192.0.2.2:7001")
+    assert init("--join", "192.0.2.2:7001", "--set", "cluster.secret=[null]") == ""
+    result = run_command("invite")
+    assert result.stdout.endswith(f"{JOIN_ONLY} --set 'cluster.secret=[null]'\n")
+    assert "This cluster has no secret" in result.stderr
+    Path("node.yaml").write_text("listen: {api: 192.0.2.1:8001, cluster: 192.0.2.1:7001}")
     assert "with its DYNAMO_ variables" in run_command("invite").stderr
 
 

@@ -2,6 +2,7 @@
 
 import importlib
 import json
+import re
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -15,6 +16,9 @@ import requests
 from tests.clients.s3_server import run, wait_for
 from tests.clients.test_generated import generated  # noqa: F401
 from tests.support.balancers import KEY_ID, KEY_SECRET, PROGRAMS, BalancedCluster
+from tests.support.keyed_store import api_requests
+from tests.support.processes import Cluster
+from tests.support.routes import FILE_ROUTE, UNMANAGED
 
 pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.usefixtures("generated")]
 
@@ -24,6 +28,12 @@ CONTENT = b'{"public": "list"}'
 FETCH = """
 const [method, url, headers, body] = JSON.parse(process.argv[1]);
 fetch(url, {method, headers, body}).then(response => console.log(response.status));
+"""
+FETCH_ALL = """
+const [requests, body] = JSON.parse(process.argv[1]);
+const send = async ([method, url]) =>
+    (await (await fetch(encodeURI(url), {method, body})).json()).code;
+Promise.all(requests.map(send)).then(codes => console.log(JSON.stringify(codes)));
 """
 
 Send = Callable[[str, str, str], int]
@@ -81,6 +91,18 @@ def origin(
         wait_for(cluster.close())
 
 
+@pytest.fixture(scope="module")
+def local_node(tmp_path_factory):
+    cluster = Cluster(
+        tmp_path_factory.mktemp("local"), ["n1"], {"bootstrap": {"buckets": ["docs"]}}
+    )
+    try:
+        wait_for(cluster.start())
+        yield cluster.url_for("n1")
+    finally:
+        wait_for(cluster.close())
+
+
 @pytest.mark.parametrize(
     "send", [send_with_requests, send_with_httpx, send_with_node, send_with_generated_client]
 )
@@ -93,8 +115,48 @@ def test_a_name_does_not_reach_the_bucket(origin: str, send: Send) -> None:
         assert requests.get(url_of(origin, "payslip")).status_code in (401, 403)
 
 
+def list_hostile_names() -> list[tuple[str, str]]:
+    """Return a method and a file's name for each change under /v1 that is not for files."""
+    lines = (line for line in api_requests() if re.match("(PUT|POST|DELETE) /v1/", line))
+    query = "?purge=true&recursive=true"
+    return [
+        (method, f"../../..{path.removeprefix('/v1').replace('/box', '/docs')}{query}")
+        for method, path in (
+            line.split()
+            for line in lines
+            if not (FILE_ROUTE.search(line) or UNMANAGED.fullmatch(line))
+        )
+    ] + [("PUT", "../../made"), ("DELETE", "..?purge=true")]
+
+
+def send_all_with(library, requests_to_send):
+    if library == "fetch":
+        return json.loads(
+            run("node", "-e", FETCH_ALL, json.dumps([requests_to_send, CONTENT.decode()]))
+        )
+    send, body = (requests.request, "data") if library == "requests" else (httpx.request, "content")
+    return [send(method, url, **{body: CONTENT}).json()["code"] for method, url in requests_to_send]
+
+
+@pytest.mark.parametrize("library", ["requests", "httpx", "fetch"])
+def test_an_unescaped_name_reaches_no_route_that_changes_more_than_files(local_node, library):
+    """Without keys, nothing but the header stands in the way."""
+    names = list_hostile_names()
+    files = f"{local_node}/v1/buckets/docs/objects"
+    codes = send_all_with(library, [(method, f"{files}/{name}") for method, name in names])
+    assert dict(zip(names, codes, strict=True)) == dict.fromkeys(names, "manage_header_missing")
+    assert len(names) > 60
+    buckets = requests.get(f"{local_node}/v1/buckets").json()["buckets"]
+    assert [(bucket["name"], bucket["public"]) for bucket in buckets] == [("docs", None)]
+
+
 def test_a_bucket_can_be_changed_and_deleted(origin: str) -> None:
     url = f"{origin}/v1/buckets/scratch"
     assert requests.put(url, headers=OWNER).status_code == 201
     assert requests.patch(url, json={"max_bytes": 9}, headers=OWNER).json()["max_bytes"] == 9
-    assert requests.delete(f"{url}?recursive=true", headers=OWNER).status_code == 204
+    assert (
+        requests.delete(
+            f"{url}?recursive=true", headers=OWNER | {"Dynamo-Manage": "true"}
+        ).status_code
+        == 204
+    )

@@ -429,7 +429,7 @@ def test_an_address_is_printed_as_it_was_written(text: str) -> None:
 
 
 def test_the_sample_shows_every_setting_at_its_default() -> None:
-    """So `conf/node.yaml` means the same as a file with only `listen`."""
+    """So `conf/node.yaml` means the same as a file with only `listen` and `access`."""
     folder = Path(__file__).parents[2] / "conf"
     sample = load(folder / "node.yaml", host_name="host")
     bare = build(
@@ -437,7 +437,7 @@ def test_the_sample_shows_every_setting_at_its_default() -> None:
         base=folder,
         host_name="host",
     )
-    assert msgspec.structs.replace(sample, file=None) == bare
+    assert msgspec.structs.replace(sample, file=None, memory_file=None, access=None) == bare
     text = (folder / "node.yaml").read_text()
     assert "\naccess: " in text
     for key in RULES:

@@ -60,8 +60,8 @@ def files(folder: Path) -> set[str]:
     return {path.name for path in (folder / "data" / "secrets").glob("*")}
 
 
-def test_a_node_on_loopback_makes_no_secrets(tmp_path: Path) -> None:
-    made = start(tmp_path)
+def test_a_local_node_makes_no_secrets(tmp_path: Path) -> None:
+    made = start(tmp_path, access="local")
     assert (made.config.cluster.secrets, made.certificate_secrets) == ((), ())
     assert not (tmp_path / "data").exists()
 
@@ -103,7 +103,7 @@ def test_a_node_without_other_seeds_than_itself_is_the_first(tmp_path: Path) -> 
 def test_a_new_node_joins_only_with_the_secret(tmp_path: Path) -> None:
     """It only offers an admin token if the cluster turns out to have none."""
     settings = {"seeds": ["192.0.2.2:7001"]}
-    with pytest.raises(ConfigError, match="Run `dynamo invite` on a node of the cluster"):
+    with pytest.raises(ConfigError, match="`dynamo invite` on another node prints it"):
         start(tmp_path, THERE, THERE, settings, CLOSED)
     made = start(tmp_path, THERE, THERE, {**settings, "secret": STRONG})
     assert made.config.cluster.secrets == (STRONG,)
@@ -112,23 +112,24 @@ def test_a_new_node_joins_only_with_the_secret(tmp_path: Path) -> None:
     assert files(tmp_path) == {"ca.pem", "members.pem"}
 
 
-def test_a_new_node_joins_a_cluster_without_a_secret_but_starts_none(tmp_path: Path) -> None:
-    """It may be the emptied node of a cluster with a secret, whose other nodes are down."""
-    settings: dict[str, Any] = {"seeds": ["192.0.2.2:7001"]}
-    with pytest.raises(ConfigError, match=r"No node in cluster.seeds responds.*`secret: \[null\]`"):
-        start(tmp_path, THERE, THERE, settings)
-    assert start(tmp_path, THERE, THERE, {**settings, "secret": [None]}).config.cluster.sends_open
-    made = start(tmp_path, THERE, THERE, settings, SeedProbeResult(True, has_no_secret=True))
-    assert (made.config.cluster.sends_open, made.config.access) == (True, None)
-
-
-def test_node_joining_an_open_cluster_requires_no_keys(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_used", [False, True])
+def test_a_reachable_cluster_port_needs_a_secret_or_a_null_at_every_start(tmp_path, is_used):
+    if is_used:
+        use(tmp_path)
     settings = {"seeds": ["192.0.2.2:7001"]}
-    news = SeedProbeResult(True, has_no_secret=True, has_no_keys=True)
-    assert start(tmp_path, THERE, THERE, settings, news).config.access == "open"
-    use(tmp_path)
-    assert start(tmp_path, THERE, THERE, settings).config.access == "open"
-    assert start(tmp_path, THERE, THERE, settings, access="keys").config.access == "keys"
+    with pytest.raises(ConfigError, match=r"is missing.*`secret: \[null\]`"):
+        start(tmp_path, HERE, THERE, settings, SeedProbeResult(True, has_no_keys=True))
+    config = start(tmp_path, THERE, THERE, {**settings, "secret": [None]}).config
+    assert config.cluster.sends_open
+    assert config.requires_keys
+
+
+def test_local_access_is_only_for_loopback_and_yields_to_a_bootstrap_key(tmp_path):
+    assert start(tmp_path).config.requires_keys
+    with pytest.raises(ConfigError, match="access: is local, but other machines can reach"):
+        start(tmp_path, THERE, access="local")
+    bootstrap = {"key_id": "app", "key_secret": "app-secret"}
+    assert start(tmp_path, access="local", bootstrap=bootstrap).config.requires_keys
 
 
 def test_no_message_advises_deleting_the_cluster_secret(tmp_path: Path) -> None:
@@ -138,27 +139,6 @@ def test_no_message_advises_deleting_the_cluster_secret(tmp_path: Path) -> None:
         start(tmp_path, THERE, THERE)
 
 
-def test_a_node_that_was_used_before_starts_without_a_secret(tmp_path: Path) -> None:
-    use(tmp_path)
-    made = start(tmp_path, HERE, THERE, {"seeds": ["192.0.2.2:7001"]})
-    assert made.config.cluster.secrets == ()
-
-
-def test_a_node_that_has_lost_its_secret_does_not_open_its_port_to_everybody(
-    tmp_path: Path,
-) -> None:
-    """The line may be missing after a mistake in the configuration."""
-    others: dict[str, Any] = {"seeds": ["192.0.2.2:7001"]}
-    start(tmp_path, THERE, THERE, {**others, "secret": STRONG})
-    use(tmp_path)
-    with pytest.raises(ConfigError, match=r"is missing, but .* delete .*members\.pem and .*needs_"):
-        start(tmp_path, THERE, THERE, others)
-    assert start(tmp_path, HERE, HERE, others).config.cluster.secrets == ()
-    (tmp_path / "data" / "secrets" / "members.pem").unlink()
-    (tmp_path / "data" / "needs_secret").unlink()
-    assert start(tmp_path, THERE, THERE, others).config.cluster.secrets == ()
-
-
 def test_a_node_that_has_lost_all_its_secrets_does_not_open_its_port_to_everybody(
     tmp_path: Path,
 ) -> None:
@@ -166,7 +146,7 @@ def test_a_node_that_has_lost_all_its_secrets_does_not_open_its_port_to_everybod
     use(tmp_path)
     shutil.rmtree(tmp_path / "data" / "secrets")
     for _ in range(2):
-        with pytest.raises(ConfigError, match=r"Give it the secret .* delete .*/needs_secret$"):
+        with pytest.raises(ConfigError, match=r"If the cluster has a secret, give it to this node"):
             start(tmp_path, THERE, THERE)
     secrets = made.config.cluster.secrets
     again = start(tmp_path, THERE, THERE, {"secret": list(secrets)})

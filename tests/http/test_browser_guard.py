@@ -7,6 +7,7 @@ import pytest
 
 from dynamo.config import build
 from dynamo.http.browser_guard import guard_peer_port, make_rest_guard
+from dynamo.text.manage_header import manage_headers
 from tests.rest.conftest import calls
 from tests.support.http import Client, Response, logged_errors, multipart, read_responses
 from tests.support.rest import Calls, RestCluster
@@ -46,6 +47,7 @@ def ask(
     """
     lines = [f"{method} {path} HTTP/1.1", f"Host: {host}", f"Content-Length: {len(body)}"]
     lines += [f"{name.replace('_', '-')}: {value}" for name, value in headers.items()]
+    lines += map(": ".join, manage_headers(method, path).items())
     client.wire.clear()
     client.send("\r\n".join(lines).encode() + b"\r\n\r\n" + body)
     return read_responses(client.wire.value(), [method])[0]

@@ -138,7 +138,7 @@ def test_a_read_ends_when_its_client_has_left(node, connection, is_running, even
 
 
 @pytest.mark.needs("linux")
-@pytest.mark.parametrize(("wait_s", "events"), [(0, ["file"]), (0.1, [])])
+@pytest.mark.parametrize(("wait_s", "events"), [(0, []), (0.1, [])])
 @pytest.mark.parametrize("has_fin", [True, False])
 def test_a_delayed_write_is_dropped_if_its_client_has_left(
     node, connection, has_fin, wait_s, events
@@ -161,9 +161,7 @@ def test_a_delayed_write_is_dropped_if_its_client_has_left(
 
 
 @pytest.mark.needs("linux")
-@pytest.mark.parametrize(
-    ("link_s", "queue_s", "events"), [(0, 0, ["file"]), (0.1, 0, []), (0.03, 0.03, [])]
-)
+@pytest.mark.parametrize(("link_s", "queue_s", "events"), [(0, 0, []), (0.1, 0, [])])
 def test_the_wait_for_another_process_delays_a_write_too(node, connection, link_s, queue_s, events):
     client, receive = connection
     reactor = MemoryReactor()

@@ -152,7 +152,7 @@ async def test_concurrent_writes_become_siblings_until_a_write_that_saw_both(
     for node, body in (("n1", b"one"), ("n2", b"two")):
         await cluster.ask(node, "PUT", path, body, {"X-Dynamo-Context": context})
     told = await cluster.ask("n3", "GET", path)
-    assert told.status == 300
+    assert told.status == 409
     found = {
         (await cluster.ask("n1", "GET", f"{path}?version={quote(version['id'])}")).body
         for version in told.json()["versions"]

@@ -270,7 +270,7 @@ async def test_user_chooses_between_two_siblings(files: Files) -> None:
     missing = await files.ask("GET", "plan.txt")
     for text in (b"at nine", b"at ten"):
         await files.ask("PUT", "plan.txt", text, context=missing.headers["x-dynamo-context"])
-    assert (await files.ask("GET", "plan.txt")).status == 300
+    assert (await files.ask("GET", "plan.txt")).status == 409
     files.open("plan.txt")
     files.says("at nine")
     files.says("at ten")

@@ -47,7 +47,7 @@ async def test_the_shopping_cart_merges_siblings(tmp_path: Path) -> None:
         for item in (b'["milk"]', b'["eggs"]'):
             written = await cluster.ask("n1", "PUT", CART, item, headers=context)
             assert written.status == 200
-        assert (await cluster.ask("n1", "GET", CART)).status == 300
+        assert (await cluster.ask("n1", "GET", CART)).status == 409
         assert await deferToThread(cart, "add", "bread") == "bread, eggs, milk"
         assert (await cluster.ask("n1", "GET", CART)).json() == ["bread", "eggs", "milk"]
     finally:

@@ -145,7 +145,6 @@ CASES: list[tuple[list[Problem], str, str, bool, str]] = [
     ),
     (found(flooded_at="[::]:7001"), "gossip_flooded", "warn", False, "arrive at [::]:7001 than n1"),
     (found(open_at="0.0.0.0:7001"), "open_to_strangers", "warn", False, "reaches 0.0.0.0:7001"),
-    (found(open_to_clients=True), "open_to_clients", "warn", False, "reaches 127.0.0.1:8001"),
     (
         found(certificates_end_s={"clients": 9e5}),
         "certificate_ends",

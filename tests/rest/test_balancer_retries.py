@@ -148,7 +148,7 @@ def test_a_context_may_follow_a_streamed_file(store) -> None:
     api(store, "PUT", path, b"read")
     context = api(store, "GET", path).headers["x-dynamo-context"]
     api(store, "PUT", path, b"unseen")
-    for token, statuses in (("invalid", (400, 200)), (context, (200, 300))):
+    for token, statuses in (("invalid", (400, 200)), (context, (200, 409))):
         update = form(bucket="siblings", name="late", file=LARGE, context=token)
         written = api(store, "POST", "/update/file/", *update)
         assert (written.status, api(store, "GET", path).status) == statuses

@@ -19,7 +19,7 @@ ONLY_ON_THE_S3_PORT = {
     *("bad_expiry", "bad_form_policy", "form_policy", "bad_offer", "unknown_action"),
     *("customer_key_blocked", "customer_key_unused", "wrong_customer_key"),
 }
-ONLY_AS_TEXT_IN_A_RESULT = {"locked", "siblings"}
+ONLY_AS_TEXT_IN_A_RESULT = {"locked"}
 
 
 def read_explained(page: str, first_column: str) -> Iterator[str]:

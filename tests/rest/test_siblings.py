@@ -66,10 +66,10 @@ def test_one_multipart_response_has_all_siblings(
 @pytest.mark.parametrize(
     ("accept", "kind"),
     [
-        ("*/*", "application/json"),
-        ("multipart/mixed;q=0", "application/json"),
-        ("application/json, multipart/mixed;q=0.5", "application/json"),
-        (';;,q=,"', "application/json"),
+        ("*/*", "application/problem+json"),
+        ("multipart/mixed;q=0", "application/problem+json"),
+        ("application/json, multipart/mixed;q=0.5", "application/problem+json"),
+        (';;,q=,"', "application/problem+json"),
         ("Multipart/Mixed, */*;q=0.1", "multipart/mixed"),
     ],
 )

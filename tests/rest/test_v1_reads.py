@@ -29,7 +29,7 @@ def test_a_read_of_siblings_answers_with_the_list_of_them(
 
     response = client.ask("GET", K)
 
-    assert response.status == 300
+    assert response.status == 409
     told = response.json()
     assert told["context"] == response.headers["x-dynamo-context"]
     assert told["versions"] == [
@@ -51,7 +51,7 @@ def test_a_read_of_siblings_answers_with_the_list_of_them(
         },
     ]
     assert all(each["modified"].startswith("2023-11-14T22:13:20.") for each in told["versions"])
-    assert client.ask("HEAD", K).status == 300
+    assert client.ask("HEAD", K).status == 409
     assert client.ask("GET", K + "?version=n1.1").body == b"one"
     assert client.ask("GET", K + "?version=n2~2.1").body == b"three"
     assert problem(client.ask("GET", K + "?version=n9.9")) == (404, "no_such_version")

@@ -2,7 +2,6 @@
 
 import socket
 import sys
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -99,18 +98,14 @@ def connect(clock: Clock) -> Client:
     return client
 
 
-@pytest.mark.parametrize(("age", "status"), [(0.1, 200), (2.0, 400)])
-def test_a_fresh_write_is_done_though_its_client_has_closed_its_sending_side(
-    age: float, status: int
-) -> None:
-    """The client may still wait for the answer. If the request is old, the client has most likely
-    gone."""
+@pytest.mark.parametrize("age", [0.25, 2.0])
+def test_a_write_is_dropped_if_its_client_has_closed_its_sending_side(age: float) -> None:
+    """The client may have made a newer one through another node."""
     clock = Clock()
     client = connect(clock)
     clock.advance(age)
     response = client.ask("PUT", "/v1/buckets/b/objects/k", b"x")
-    assert response.status == status
-    assert status == 200 or response.json()["code"] == "client_left"
+    assert (response.status, response.json()["code"]) == (400, "client_left")
 
 
 def test_no_handler_runs_for_an_old_request_whose_client_has_gone() -> None:
@@ -118,21 +113,6 @@ def test_no_handler_runs_for_an_old_request_whose_client_has_gone() -> None:
     clock = Clock()
     client = connect(clock)
     clock.advance(3.0)
-    response = client.ask("POST", "/read/file/", b"no form")
+    response = client.ask("POST", "/delete/file/", b"no form")
     assert response.status == 400
     assert b"The client closed the connection" in response.body
-
-
-def test_a_write_right_after_a_response_is_fresh_on_an_old_connection() -> None:
-    clock = Clock()
-    client = connect(clock)
-    wire: Any = client.wire
-
-    def write(data: bytes, on_drained: Any) -> int:
-        wire.write(data)
-        return 0
-
-    client.channel.writer = SimpleNamespace(write=write)
-    clock.advance(2.0)
-    assert client.ask("GET", "/v1/buckets/b").status == 200
-    assert client.ask("PUT", "/v1/buckets/b/objects/k", b"x").status == 200

@@ -78,5 +78,6 @@ def test_commands_get_the_variables_of_the_service_only_for_its_configuration(
     monkeypatch.setattr(systemd_service, "UNIT_FILE", str(tmp_path / "unit"))
     monkeypatch.setattr(systemd_service, "ENVIRONMENT_FILE", str(tmp_path / "variables"))
     environ = systemd_service.add_service_variables("/srv/node.yaml", {"F": "shell"})
+    assert environ.pop(systemd_service.MEMORY_VARIABLE) == systemd_service.MEMORY_DIR
     assert environ == {"B": "a b#c", "C": "d\\e", "D": "f g", "E": "", "F": "shell"}
     assert systemd_service.add_service_variables("/srv/other.yaml", {}) == {}

@@ -58,7 +58,7 @@ class Stage(Cluster):
     def shown(self) -> set[bytes]:
         """Return the bodies that all owners together have."""
         answer = self.do("n2", r="3")
-        if answer.status == 300:
+        if answer.status == 409:
             return set(self.get(KEY, at="n2", r=3).siblings)
         assert answer.status in (200, 404)
         return {answer.body} if answer.status == 200 else set()

@@ -1,5 +1,7 @@
 """A node with `cluster.join_only` waits for an existing cluster, and never founds one."""
 
+from pathlib import Path
+
 import pytest
 from msgspec.structs import replace
 
@@ -60,6 +62,23 @@ def test_new_nodes_wait_while_the_only_member_is_down():
     start(machines, 2, 3)
     assert_waiting(machines, 2, 3)
     start(machines, 1)
+    assert_logo_is_never_missing(machines)
+
+
+@pytest.mark.parametrize("remembering", [(1,), (1, 2)])
+def test_a_node_that_remembers_its_store_keeps_empty_nodes_from_founding_another(remembering):
+    machines = MachineFleet(1, 3)
+    store_logo(machines, ALL)
+    for machine in remembering:
+        host = machines.world.hosts[f"n{machine}"]
+        host.config = replace(host.config, earlier_store=Path("/etc/node.store"))
+    for machine in (1, 2):
+        machines.restore(machine, None)
+        machines.start(machine, seeds=(1,))
+    machines.world.run_until(lambda: False, PATIENCE_S, PATIENCE_S)
+    assert [machines.get(machine, "docs/logo").status for machine in (1, 2)] == [503, 503]
+    assert b"delete /etc/node.store" in machines.get(1, "docs/logo").body
+    machines.start(3, seeds=(1,))
     assert_logo_is_never_missing(machines)
 
 

@@ -194,9 +194,9 @@ def test_the_siblings_of_one_cluster_and_the_versions_of_the_other_stay_readable
         machines.put(machine, "docs/twins", b"%d" % machine, w="1", r="1")
     machines.world.run_for(40)
     before = machines.get(2, "docs/twins")
-    assert before.status == 300
+    assert before.status == 409
     merge(machines, members)
-    assert machines.get(1, "docs/twins").status == 300
+    assert machines.get(1, "docs/twins").status == 409
     assert machines.get(3, "docs/file").body == b"file"
     machines.create_bucket(1, "docs", conflicts="siblings", max_bytes=10**6)
 

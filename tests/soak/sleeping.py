@@ -143,7 +143,7 @@ class Client:
         answer = await self._ask("read", port, "GET", path, patience=patience)
         if answer.status == 200:
             shown = [_id(answer)]
-        elif answer.status == 300:
+        elif answer.status == 409:
             ids = [version["id"] for version in answer.json()["versions"]]
             versions = [await self.http.ask(port, "GET", f"{path}?version={each}") for each in ids]
             if any(version.status != 200 for version in versions):
@@ -291,7 +291,7 @@ class BucketClient:
         for key, body in self.files.items():
             path = f"/v1/buckets/{self.name}/objects/{key}?quorum=strict"
             answer = await self.http.ask(self.run.nodes[node].port, "GET", path, patience=5.0)
-            if answer.status in (200, 300, 404) and answer.body != body:
+            if answer.status in (200, 409, 404) and answer.body != body:
                 told = f"{answer.status} {answer.body!r}"
                 self.run.report(f"{node} says of {self.name}/{key}, life {self.life}: {told}")
 

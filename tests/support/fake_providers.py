@@ -152,6 +152,9 @@ class OtherStore(Factory):
         status = self.versioning and f"<Status>{self.versioning}</Status>"
         return 200, {}, f"<VersioningConfiguration>{status}</VersioningConfiguration>".encode()
 
+    def get_bucket_encryption(self, call: Call) -> Reply:
+        raise Refusal(404, "ServerSideEncryptionConfigurationNotFoundError")
+
     def put_bucket_versioning(self, call: Call) -> Reply:
         self.versioning = "Enabled"
         return 200, {}, b""

@@ -19,6 +19,7 @@ from zope.interface import implementer
 from dynamo.http.channel import Channel
 from dynamo.http.errors import PROBLEM_TYPE
 from dynamo.http.site import Site
+from dynamo.text.manage_header import MANAGE_HEADER, manage_headers
 from tests.support.logs import hearing
 
 
@@ -191,7 +192,10 @@ def request_bytes(
     """Return the bytes of a simple request."""
     target = path if isinstance(path, bytes) else path.encode()
     lines = [method.encode() + b" " + target + b" HTTP/1.1", b"Host: node"]
-    for name, value in (headers or {}).items():
+    headers = headers or {}
+    if MANAGE_HEADER not in map(str.title, headers):
+        headers = {**manage_headers(method, target.decode("latin-1")), **headers}
+    for name, value in headers.items():
         lines.append(
             name.encode() + b": " + (value if isinstance(value, bytes) else value.encode())
         )

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, urlsplit
 
 import attrs
 import yaml
@@ -33,6 +33,7 @@ from twisted.web.client import (
 from twisted.web.iweb import IPolicyForHTTPS
 from zope.interface import implementer
 
+from dynamo.text.manage_header import manage_headers
 from tests.support.launcher import ROOT, LaunchedProcess, free_ports, node_arguments
 from tests.support.launcher import TWISTD as TWISTD
 
@@ -161,6 +162,7 @@ class Client:
         if reactor.seconds() - self._last_request_at > REUSE_S:
             self.close()  # Not awaited, because a frozen node would delay it.
         self._last_request_at = reactor.seconds()
+        headers = {**manage_headers(method, urlsplit(url).path), **headers}
         fields: dict[bytes | str, bytes | str] = {name: headers[name] for name in headers}
         response = await self._http.request(
             method, url, data=body, headers=fields, allow_redirects=False
@@ -174,6 +176,10 @@ class Client:
     def close(self) -> Deferred[Any]:
         """Close the connections that are kept open."""
         return self._pool.closeCachedConnections()
+
+
+SINCE_2 = "dynamo/http/manage_header.py"
+"""A file that the code of earlier releases lacks."""
 
 
 class Process(LaunchedProcess):
@@ -205,15 +211,32 @@ class Process(LaunchedProcess):
             # With this profile, nodes find each other and notice a death in about a second.
             "gossip": {"profile": "local"},
         }
-        self.conf.write_text(yaml.safe_dump(merge_settings(told, self.settings)))
+        told = merge_settings(told, self.settings)
+        if all(address.startswith("127.") for address in told["listen"].values() if address):
+            told.setdefault("access", "local")
+        self.conf.write_text(yaml.safe_dump(told))
+
+    def _adapt_access(self) -> None:
+        """Do as the changelog says: releases before 2.0.0 mean `local` by no line for `access`."""
+        is_older = any(self.code.glob("dynamo")) and not any(self.code.glob(SINCE_2))
+        old, new = ("", "# ") if is_older else ("# ", "")
+        text = self.conf.read_text() if self.conf.is_file() else ""
+        if (changed := re.sub(f"(?m)^{old}(?=access: local$)", new, text)) != text:
+            self.conf.write_text(changed)
 
     def start(self) -> None:
         """Start the process. Its log is appended to the old one."""
         assert not self.running, f"{self.name} is running"
+        self._adapt_access()
         if self.command:
             self.execute([*self.command, *node_arguments(self.conf)])
         else:
             self.fork_twistd(node_arguments(self.conf))
+
+    @property
+    def memory_file(self) -> Path:
+        """The file in which the node records that it has had a store."""
+        return self.conf.with_name(f"{self.conf.name}.{self.name}.store")
 
     async def ended(self, seconds: float = START_S) -> int:
         """Wait until the process ends by itself, and return its exit status.

@@ -1,5 +1,6 @@
 """The routes of the API port, found in the source and not through a node."""
 
+import re
 from importlib import import_module
 from pkgutil import walk_packages
 from typing import Any
@@ -23,3 +24,13 @@ def find_apis() -> list[Any]:
         if isinstance(api, type) and "app" in vars(api) and api not in OTHER_PORTS
     }
     return [found[name] for name in sorted(found)]
+
+
+FILE_ROUTE = re.compile(r" /v1/buckets/\w+/(objects|uploads|parts|copy|move|tags|zip)\b")
+"""Finds the routes for files in a line such as `PUT /v1/buckets/box/objects/a`."""
+
+UNMANAGED = re.compile(
+    r"(PUT|PATCH) /v1/buckets/\w+|POST /v1/(links|apply/check|sign-in/.*|keys/\w+/check"
+    r"|migrations/keys|backup/(changes|listing|records|content|verify))"
+)
+"""The other requests that need no `Dynamo-Manage`. A file's name must be harmless at each."""

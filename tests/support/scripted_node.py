@@ -89,6 +89,7 @@ class ScriptedNode:
         self.cluster |= {"evicted": [], "evicted_members": [], "mismatched": [], "holds": []}
         self.cluster["incompatible"] = {}
         self.cluster |= {"paused_transfers": [], "last_backup": None}
+        self.cluster |= {"access": "open", "warnings": []}
         self.members = [member("n1", api=url.removeprefix("http://"))]
         self.problems: list[dict[str, Any]] = []
         self.unreachable: set[str] = set()

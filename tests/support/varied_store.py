@@ -183,7 +183,7 @@ class VariedStore:
     def _siblings(self, user: str) -> list[object]:
         """Return the siblings without their ids, which name nodes."""
         listed = self.ask(user, "GET", f"{CARTS}/objects/cart")
-        assert listed.status == 300, listed
+        assert listed.status == 409, listed
         return [
             (
                 self.do(user, "GET", f"{CARTS}/objects/cart?version={quote(each['id'])}").body,

@@ -54,7 +54,9 @@ def find_free_addresses(count: int) -> list[str]:
 def check_installation(twistd: Path, folder: Path) -> None:
     """Test the node of this `twistd`, with its data in `folder`."""
     api, cluster, s3 = find_free_addresses(3)
-    (folder / "node.yaml").write_text(f"listen: {{api: {api}, cluster: {cluster}, s3: {s3}}}\n")
+    (folder / "node.yaml").write_text(
+        f"listen: {{api: {api}, cluster: {cluster}, s3: {s3}}}\naccess: local\n"
+    )
     command = [str(twistd), "-n", "dynamo", "--conf", "node.yaml"]
     log = folder / "node.log"
     with log.open("w") as output:

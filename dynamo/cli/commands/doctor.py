@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from dynamo import __version__
 from dynamo.cli.health import (
     describe_recovery,
     diagnose,
@@ -20,6 +21,7 @@ from dynamo.cli.host_checks import (
 )
 from dynamo.cli.rollback import check_rollback, has_mixed_releases
 from dynamo.cli.setup.unit import DEFAULT_CONF
+from dynamo.cli.upgrade_steps import check_upgrade, list_older_nodes
 from dynamo.cli.verdict import fetch_verdict
 from dynamo.cli_support.session import Session, with_cluster
 from dynamo.cli_support.terminal import STYLES, print_text
@@ -80,10 +82,7 @@ def command(session: Session, conf: str | None, rollback: bool) -> None:
         if diagnosis.tolerance:
             print_text(diagnosis.tolerance)
         severities += problems
-        if rollback or has_mixed_releases(cluster):
-            click.echo("\nRollback:")
-            for finding in check_rollback(client):  # These do not affect the exit status.
-                _print_finding(finding)
+        _print_release_notes(session, client, cluster, rollback=rollback)
     except Failure as failure:
         # The cluster's health is unknown, so exit with the status of the failed request.
         if conf is not None and failure.exit_code == EXIT_DENIED:
@@ -100,6 +99,20 @@ def command(session: Session, conf: str | None, rollback: bool) -> None:
         _print_finding(finding)
     severities += [{"severity": finding.severity} for finding in findings]
     click.get_current_context().exit(max(status, exit_status(severities)))
+
+
+def _print_release_notes(
+    session: Session, client: NodeClient, cluster: Mapping[str, Any], *, rollback: bool
+) -> None:
+    """Print what an upgrade or a rollback needs. This does not affect the exit status."""
+    if list_older_nodes(cluster):
+        click.echo(f"\nBefore the upgrade to {__version__}:")
+        for finding in check_upgrade(session, client, cluster):
+            _print_finding(finding)
+    if rollback or has_mixed_releases(cluster):
+        click.echo("\nRollback:")
+        for finding in check_rollback(client):
+            _print_finding(finding)
 
 
 def _explain_failure(session: Session, failure: Failure, host: HostReport) -> str:

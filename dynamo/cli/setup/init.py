@@ -110,6 +110,7 @@ def command(
         if name is None:
             _avoid_name_clash(conf, values, address)
         _enable_rebuilds(conf, values)
+        _allow_local_clients(conf, values)
         config = _write_config(conf, values)
     except ConfigError as error:
         raise Failure(": ".join(filter(None, (error.key, error.problem))), EXIT_USAGE) from None
@@ -185,6 +186,26 @@ def _enable_rebuilds(conf: str, values: dict[str, Any]) -> None:
         values.setdefault("repair", {}).setdefault("rebuild_after", REBUILD_AFTER)
 
 
+def _allow_local_clients(conf: str, values: dict[str, Any]) -> None:
+    """Write `access: local` for a node on loopback, unless it might open a cluster with keys."""
+    from dynamo.config.first_start import other_seeds
+    from dynamo.config.seed_inquiry import probe_cluster_name, probe_seeds
+    from dynamo.config.yaml_file import resolve_config
+
+    config = resolve_config(values, os.environ, Path(conf).absolute().parent, socket.gethostname())
+    if config.access is not None or config.is_exposed:
+        return
+    seeds = other_seeds(config)
+    if not seeds or probe_seeds(seeds, probe_cluster_name(seeds) or "").has_no_keys:
+        values["access"] = "local"
+    else:
+        click.echo(
+            "This node will require access keys. If its cluster does not, add `access: local` to "
+            f"{conf}.",
+            err=True,
+        )
+
+
 def _write_config(conf: str, values: dict[str, Any]) -> Config:
     """Write the configuration file and the secret. On error, remove the configuration again."""
     from dynamo.config.environment import referenced_variables
@@ -209,6 +230,8 @@ def _write_config(conf: str, values: dict[str, Any]) -> Config:
         config = load(
             conf, host_name=socket.gethostname(), environ=referenced_variables(values, os.environ)
         )
+        if config.earlier_store is not None and not config.cluster.seeds:
+            config.earlier_store.unlink()  # It belongs to a former file, and this orders a store.
         if secret:
             _store_secret(config, secret)
         # Without a secret or a name, the first start would take the directory for a lost one.
@@ -241,9 +264,8 @@ def _choose_name_and_secret(config: Config, is_named: bool) -> tuple[str, str]:
     is_local = config.listen.cluster.is_loopback
     is_secret_given = has_config_secret or secret
     seed_cluster_name = None if is_secret_given else discover_name(seeds, "")
-    is_open_cluster = seed_cluster_name and not (is_named and seed_cluster_name != name)
     # A cluster on one machine needs no secret.
-    if seeds and not (is_secret_given or is_local or is_open_cluster):
+    if seeds and not (is_secret_given or is_local):
         secret = _prompt_for_secret()
     if is_named or any(os.environ.get(variable) for variable in CLUSTER_VARIABLES):
         return name, secret
@@ -314,7 +336,7 @@ def _prompt_for_secret() -> str:
     if not line:
         raise Failure(
             "To join, a node needs the secret of the cluster. `dynamo invite` on one of its "
-            "nodes prints the whole command.",
+            "nodes prints the whole command, also if the cluster has no secret.",
             EXIT_USAGE,
         )
     return line

@@ -65,12 +65,12 @@ def load_conf(path: str, environ: Mapping[str, str]) -> Config:
     # Imported lazily to keep startup fast.
     from dynamo.config import ConfigError, load
     from dynamo.config.cluster_name import with_adopted_name
-    from dynamo.config.first_start import with_effective_secret, with_inherited_access
+    from dynamo.config.first_start import with_effective_secret
 
     environ = add_service_variables(path, environ)
     try:
         config = load(path, host_name=socket.gethostname(), environ=environ)
-        return with_inherited_access(with_effective_secret(with_adopted_name(config)))
+        return with_effective_secret(with_adopted_name(config))
     except ConfigError as error:
         raise Failure(str(error)) from None
 

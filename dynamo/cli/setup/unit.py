@@ -25,7 +25,7 @@ from dynamo.runtime.systemd_sandbox import (
     SYSTEM_FOLDERS,
     is_below,
 )
-from dynamo.runtime.systemd_service import ENVIRONMENT_FILE, UNIT_FILE
+from dynamo.runtime.systemd_service import ENVIRONMENT_FILE, MEMORY_DIR, MEMORY_VARIABLE, UNIT_FILE
 from dynamo.text.decoding import unquote
 from dynamo.text.systemd import quote_path
 
@@ -86,6 +86,9 @@ RestartSec=5
 OOMPolicy=continue
 {user}
 {writable_paths}StateDirectory=dynamo
+# Here the node records that it has a store, so that it notices the loss of its data directory.
+StateDirectory=dynamo-memory
+Environment={memory_variable}={memory_dir}
 # Other users of this machine must not read the files.
 StateDirectoryMode=0700
 UMask=0077
@@ -152,6 +155,8 @@ def command(conf: str, processes: str | None) -> None:
     unit = UNIT.format(
         unit_file=UNIT_FILE,
         environment_file=ENVIRONMENT_FILE,
+        memory_variable=MEMORY_VARIABLE,
+        memory_dir=MEMORY_DIR,
         twistd=quote(twistd),
         conf=conf,
         data_dir=quote_path(paths.data_dir),

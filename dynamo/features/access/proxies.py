@@ -1,4 +1,4 @@
-"""Keeps a proxy from publishing a node that is open only because it listens on loopback.
+"""Keeps a proxy from publishing a node with `access: local`.
 
 `dynamo doctor` reports the proxies that a node has met since it started, if it may refuse them.
 """
@@ -47,7 +47,7 @@ class ProxyProblemSource:
 
     def problems(self) -> Iterator[Problem]:
         if self.has_refused_proxy:
-            says = f"{self.node} refuses requests through a proxy, because `access` is not set."
+            says = f"{self.node} refuses requests through a proxy, because it has `access: local`."
             means = "Clients of the proxy get status 403. They would otherwise need no key."
             yield Problem("proxy_refused", "note", self.node, says, means, _SET_ACCESS)
         if self.unlisted_proxy:
@@ -72,11 +72,14 @@ class OpenNodeGuard:
     problems: ProxyProblemSource
 
     def __call__(self, head: RequestHead) -> None:
-        if not (PROXY_HEADERS.isdisjoint(head.fields) or self.is_health_check(head)):
+        # Before 1.29.7, nginx forwards with HTTP/1.0, and adds no header.
+        is_forwarded = head.http10 or not PROXY_HEADERS.isdisjoint(head.fields)
+        if is_forwarded and not self.is_health_check(head):
             self.problems.has_refused_proxy = True
             raise AccessDenied(
                 "proxy_refused",
-                "This request came through a proxy, but the node is open only to its own machine. "
+                "This request came through a proxy, or with HTTP/1.0, but the node has `access: "
+                "local`, and serves only its own machine. "
                 "Set `access: keys` in its configuration to require access keys, or `access: open` "
                 "to let every client of the proxy read and delete all files. Then restart it.",
             )

@@ -33,14 +33,9 @@ class AccessControl:
         config = preparation.config
         coordinator = kernel.coordinator
         view = kernel.cluster.view
-        self.requires_keys = config.access == "keys" or (
-            # The clients of a store that predates keys have none, and must not be locked out.
-            config.access is None
-            and config.is_exposed
-            and not kernel.storage.node_state.predates_access_keys
-        )
-        self.refuses_proxies = config.access is None and not config.is_exposed
-        """True if the node is open only because other machines cannot reach it."""
+        self.requires_keys = config.requires_keys
+        self.may_be_meant_local = config.access is None and not config.is_exposed
+        self.refuses_proxies = config.access == "local"
         self.proxy_problems = ProxyProblemSource(
             config.node.host, self.refuses_proxies and bool(config.http.trusted_proxies)
         )

@@ -15,7 +15,7 @@ from dynamo.features.encryption.service import BLOCKED_ENCRYPTION
 from dynamo.features.erasure_coding.api import ErasureCodingApi
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import describe
+from dynamo.http.route_description import READ_ONLY, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
@@ -93,7 +93,7 @@ class ApplyApi:
         balancing="once",
         body=_PlannedStepsJson,
         responses={200: _StepRefusalsJson},
-        unaudited="It changes nothing.",
+        unaudited=READ_ONLY,
     )
     async def check_steps(self, request: Request) -> HttpResponse:
         """Check a series of changes against the cluster's limits and layout.

@@ -16,6 +16,7 @@ from dynamo.http.shared_result import MAX_AGE_HEADER, SharedResult, read_max_age
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.model.names import decode_bucket
+from dynamo.text.redaction import redact_target_text
 
 _LABELS = ("kind", "target")
 
@@ -49,7 +50,13 @@ class DeliveriesApi:
     async def list_all_deliveries(self, request: Request) -> HttpResponse:
         """Get the state of the webhooks and mirrors of all buckets."""
         await self.coordinator.list_buckets()  # Fails if this node has not joined yet.
-        return json_response(_Deliveries(await self._statuses.get(read_max_age(request))))
+        statuses = await self._statuses.get(read_max_age(request))
+        if request.access.kind == "key":
+            statuses = [
+                msgspec.structs.replace(status, last_error=redact_target_text(status.last_error))
+                for status in statuses
+            ]
+        return json_response(_Deliveries(statuses))
 
     @app.route("/v1/buckets/<bucket>/deliveries", methods=["GET"])
     @describe(

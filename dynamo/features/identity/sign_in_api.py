@@ -154,6 +154,7 @@ class SignInApi:
         body=_SignInCode,
         responses={200: _SignInSessions},
         errors=(*_ERRORS, bad_token("The issuer's ID token failed a check.")),
+        unmanaged="It needs a code from the issuer, and changes no permission.",
     )
     async def finish_sign_in(self, request: Request, issuer: str) -> HttpResponse:
         """Exchange an authorization code for temporary credentials."""

@@ -1,5 +1,6 @@
 """Finds what limits a rollback of this member."""
 
+from dynamo.config import Config
 from dynamo.features.rollback.messages import ObstaclesRead, ObstaclesReply, RollbackObstacle
 from dynamo.text.releases import OLDEST_RELEASE
 
@@ -10,9 +11,28 @@ _UPGRADED = RollbackObstacle(
 )
 
 
-async def list_obstacles(request: ObstaclesRead) -> ObstaclesReply:
+_LOCAL_ACCESS = RollbackObstacle(
+    "local_access",
+    "2.0.0",
+    "A node has `access: local`, which 1.0.0 refuses.",
+    "Delete that line when you roll the node back.",
+)
+_DEFAULT_ACCESS = RollbackObstacle(
+    "default_access",
+    "2.0.0",
+    "A node on loopback does not set `access`, so 1.0.0 would require no keys.",
+    "Set `access: keys`, and restart it.",
+)
+
+
+async def list_obstacles(config: Config, request: ObstaclesRead) -> ObstaclesReply:
     """Return this member's obstacles. Add new ones here.
 
     The list is never empty, because the requester takes the oldest release from it.
     """
-    return ObstaclesReply([_UPGRADED])
+    obstacles = [_UPGRADED]
+    if config.access == "local":
+        obstacles.append(_LOCAL_ACCESS)
+    elif config.access is None and not config.is_exposed:
+        obstacles.append(_DEFAULT_ACCESS)
+    return ObstaclesReply(obstacles)

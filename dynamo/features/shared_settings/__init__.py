@@ -1,11 +1,8 @@
 """Keeps the shared settings of members in agreement (`dynamo.config.shared_settings`).
 
-The feature reports problems, and has an authorization hook for nodes that have no other.
-
-    reports    what a member tells the others about its settings, without secrets
-    exchange   fetches the reports of the other members (`messages`)
-    rules      turns differences into problems, without I/O
-    new_node   keeps a new node without `access` from opening a cluster that requires keys
-    api        `GET /v1/cluster/settings`, for `dynamo ring replace`
-    service    assembles these parts for a node
+reports    what a member tells the others about its settings, without secrets
+exchange   fetches the reports of the other members (`messages`)
+rules      turns differences into problems, without I/O
+api        `GET /v1/cluster/settings`, for `dynamo ring replace`
+service    assembles these parts for a node
 """

@@ -3,7 +3,6 @@
 Settings change only with a restart, so each process of a peer is normally asked once.
 """
 
-from collections.abc import Callable
 from typing import Any
 
 import attrs
@@ -46,9 +45,6 @@ class SettingsExchange:
     reporter: SettingsReporter
     view: Membership
     clock: IReactorTime
-
-    watchers: list[Callable[[], None]] = attrs.field(factory=list)
-    """Called after reports have arrived."""
 
     _reports: dict[str, _FetchedReport] = attrs.field(factory=dict)
     _boots: dict[str, str] = attrs.field(factory=dict)
@@ -141,5 +137,3 @@ class SettingsExchange:
         reports, _ = await query_members(view, self.clock, list(processes), request, TIMEOUT_S)
         for name, report in reports.items():
             self._reports[name] = _FetchedReport(report, processes[name], self.clock.seconds())
-        for watcher in self.watchers:
-            watcher()

@@ -38,9 +38,6 @@ class SettingsReporter:
     config: Config
     access: AccessControl
 
-    is_access_known: bool = True
-    """False until a new node has found out whether its cluster requires keys."""
-
     _plain_values: dict[str, Any] = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -55,9 +52,8 @@ class SettingsReporter:
     def build(self) -> SettingsReport:
         has_joined = self.access.keys.buckets.view.joined
         values = self._plain_values | self._report_secrets(has_joined=has_joined)
-        if self.is_access_known:
-            values["access"] = "keys" if self.access.requires_keys else "open"
-        return SettingsReport(values, has_joined and self.is_access_known)
+        values["access"] = "keys" if self.access.requires_keys else "open"
+        return SettingsReport(values, has_joined)
 
     def _report_secrets(self, *, has_joined: bool) -> dict[str, Any]:
         cluster = self.config.cluster

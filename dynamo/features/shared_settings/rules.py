@@ -111,7 +111,8 @@ def _suggest_remedy(key: str, groups: Mapping[str, list[str]]) -> Remedy:
     if key == "access":
         return Remedy(
             f"Set `access: keys` on {format_names(groups.get('open', ()))}, and restart one node "
-            "at a time. If no client should need a key, set `access: open` on all nodes instead."
+            "at a time. If no client should need a key, set `access: local` or `access: "
+            "open` on all nodes instead."
         )
     if key == "cluster.secret":
         return Remedy(

@@ -73,6 +73,8 @@ class TraceApi:
             for reply in replies.values()
             for trace in reply.requests
         ]
+        if request.access.kind == "key":  # A policy may accept the header as a password.
+            traces = [msgspec.structs.replace(trace, user_agent="") for trace in traces]
         traces.sort(key=attrgetter("began", "node", "number"))
         return json_response(
             _TraceJson(traces, any(reply.is_cut for reply in replies.values()), silent_nodes)

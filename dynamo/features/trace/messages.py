@@ -37,7 +37,7 @@ class TracedRequest(msgspec.Struct, frozen=True):
     """What the request is waiting for, as a key of `spent`. None if it has completed."""
 
     user_agent: str = ""
-    """The start of the User-Agent header, for clients without a key."""
+    """The start of the User-Agent header, for clients without a key. Observers do not get it."""
 
 
 class TraceFilter(msgspec.Struct, frozen=True):

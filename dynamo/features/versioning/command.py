@@ -11,7 +11,7 @@ from dynamo.cli_support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli_support.session import Session, with_cluster
 from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
-from dynamo.client.node_client import NodeAnswer, NodeClient, quote_segment
+from dynamo.client.node_client import SIBLING_STATUSES, NodeAnswer, NodeClient, quote_segment
 from dynamo.client.paging import paginate
 from dynamo.client.paths import StoredPath
 from dynamo.text.phrases import (
@@ -71,9 +71,12 @@ def command(session: Session, file: str) -> None:
 def _print_siblings(client: NodeClient, stored_path: StoredPath, now: float) -> None:
     """List the siblings of a file if it has several. Its history shows only the newest."""
     response = client.request(
-        "GET", stored_path.url, headers={"Range": "bytes=0-0"}, accept=(400, 403, 404, 416)
+        "GET",
+        stored_path.url,
+        headers={"Range": "bytes=0-0"},
+        accept=(400, 403, 404, 416, *SIBLING_STATUSES),
     )
-    if response.status == 300:
+    if response.status in SIBLING_STATUSES:
         click.echo(
             "Concurrent writes have left siblings. `dynamo cat --version` prints one.", err=True
         )

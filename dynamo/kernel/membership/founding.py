@@ -12,6 +12,9 @@ with a loopback address in /etc/hosts. So its peers tell it which of their seeds
 The seeds of a seed count too, so each node reports its silent ones in its `hello`. Only a node
 without seeds waits for nobody: its operator has made it the first.
 
+A node that remembers a store waits for it, whoever answers. It keeps the empty nodes that it meets
+from founding one too, because they would take it in.
+
 A node that waits takes no actor id. So it casts no vote, no other node makes it a founder, and it
 still recognizes a lost disk when its cluster turns up, however often it has restarted.
 """
@@ -32,6 +35,12 @@ _AWAITS_CLUSTER = (
     "{name} has cluster.join_only, so it waits for a node of an existing cluster. Start a node "
     "that has the data. To create a new, empty cluster instead, set cluster.join_only to false on "
     "one node, and restart it."
+)
+_AWAITS_STORE = (
+    "{name} has had a store, but {data_dir} is empty. If its disk is not mounted, stop {name}, and "
+    "mount it. Otherwise start a node that has the data, and {name} rejoins. Only if no node has "
+    "data, and you want a new, empty store, delete {file}, and restart {name}. Do the same on each "
+    "node that says this."
 )
 _AWAITS_PEERS = (
     "{name} is empty, and its seeds lead only to itself, so it waits for a node that it has met "
@@ -60,7 +69,8 @@ class FoundingGuard:
     @property
     def must_wait(self) -> bool:
         """True while only a member of an existing cluster can start this node."""
-        return self._is_join_only or bool(self._find_silent_seeds())
+        has_had_store = self._identity.config.earlier_store is not None
+        return has_had_store or self._is_join_only or bool(self._find_silent_seeds())
 
     @property
     def founds_alone(self) -> bool:
@@ -113,7 +123,11 @@ class FoundingGuard:
         name = host_of(self._peers.name)
         seeds = self._find_silent_seeds()
         sentences = [_describe_silence(seeds)] if seeds else []
-        if self._is_join_only:
+        config = self._identity.config
+        if file := config.earlier_store:
+            data_dir = config.node.data_dir
+            sentences.append(_AWAITS_STORE.format(name=name, data_dir=data_dir, file=file))
+        elif self._is_join_only:
             sentences.append(_AWAITS_CLUSTER.format(name=name))
         elif seeds:
             listers = format_names({host for hosts in seeds.values() for host in hosts})

@@ -186,7 +186,7 @@ class NodeIdentity:
             format=self.protocol.cluster_minimum,
             disks=self.disks.entries if is_first(config.node.name) else (),
             standing=self.standing.current,
-            is_join_only=config.cluster.join_only,
+            is_join_only=config.cluster.join_only and config.earlier_store is None,
             is_compacting=self.disk_health.compaction == "active",
             opened=self.opened,
             lost=self.lost,

@@ -160,7 +160,8 @@ class NodeInfo(msgspec.Struct, frozen=True):
     """The addresses of the nodes that it has met, and whose stores collide with its own."""
 
     is_join_only: bool = False
-    """The node's setting `cluster.join_only`."""
+    """The node's setting `cluster.join_only`, unless it remembers a store. Others may then found a
+    cluster without it."""
 
     is_compacting: bool = False
     """True while the node compacts its database, or asks whether it may."""

@@ -155,8 +155,6 @@ class HealthSnapshotter:
             releases=self._detect_mixed_releases(),
             crowded=self._high_sibling_counts(),
             open_at="" if config.cluster.secrets else exposed_address,
-            # If the operator wrote `access: open`, the log and /v1/cluster warn of it.
-            open_to_clients=config.is_exposed and config.access is None and not self._requires_keys,
         )
 
     def _add_disk_state(self, snapshot: HealthSnapshot) -> HealthSnapshot:

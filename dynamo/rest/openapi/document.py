@@ -13,6 +13,7 @@ from werkzeug.routing import Rule
 from dynamo import __version__
 from dynamo.errors import DynamoError, NoSuchBucket
 from dynamo.http.errors import JSON, PROBLEM_JSON, FailureJson, ProblemDocument, is_under_v1
+from dynamo.http.manage_header import MANAGE_PARAMETER, needs_manage_header
 from dynamo.http.route_description import (
     Body,
     ParameterTypes,
@@ -167,23 +168,30 @@ class _OperationBuilder:
                 if method == "HEAD"
                 else summary,
                 "description": "" if method == "HEAD" else description,
-                "parameters": list(self._describe_parameters(rule, route)),
+                "parameters": list(self._describe_parameters(rule, method, route)),
                 "requestBody": route.body and self._describe_request_body(route.body),
                 "responses": self._describe_responses(rule.rule, method, route),
             }
             security = self._security.requirements(route.needs, name) if self._security else []
             yield method.lower(), {**_omit_empty(operation), "security": security}
 
-    def _describe_parameters(self, rule: Rule, route: RouteDescription) -> Iterator[dict[str, Any]]:
+    def _describe_parameters(
+        self, rule: Rule, method: str, route: RouteDescription
+    ) -> Iterator[dict[str, Any]]:
         path_types = {**_PATH_TYPES, **route.path}
         variables = {name: path_types.get(name, str) for name in _VARIABLE.findall(rule.rule)}
-        locations = {"path": variables, "query": route.query, "header": route.headers}
+        required_headers = (
+            MANAGE_PARAMETER if needs_manage_header(method.encode(), rule.rule, route) else {}
+        )
+        required_names = {*route.required_query, *required_headers}
+        headers = {**route.headers, **required_headers}
+        locations = {"path": variables, "query": route.query, "header": headers}
         for location, parameters in locations.items():
             for name, annotation in parameters.items():
                 yield {
                     "name": name,
                     "in": location,
-                    "required": location == "path" or name in route.required_query,
+                    "required": location == "path" or name in required_names,
                     **self._describe_value(annotation),
                 }
 

@@ -19,6 +19,7 @@ from dynamo.errors import (
     TooManyBuckets,
 )
 from dynamo.http.errors import HttpResponse, json_response
+from dynamo.http.manage_header import MANAGE_PARAMETER, require_manage_header
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.site import ApiRoutes
@@ -123,7 +124,7 @@ class BucketsApi:
         "Buckets",
         needs="make bucket",
         balancing="repeat",
-        headers=IDEMPOTENCY_HEADER,
+        headers={**IDEMPOTENCY_HEADER, **MANAGE_PARAMETER},
         body=BucketChangeJson,
         responses={
             200: ResponseSpec(
@@ -132,12 +133,20 @@ class BucketsApi:
             201: ResponseSpec(_ChangedBucketJson, "The bucket was created.", COORDINATOR_HEADER),
         },
         errors=(TooManyBuckets, BucketExists, ResultReplaced, SettingsFull),
+        unmanaged="Only a public bucket needs the header, which depends on the body.",
     )
     async def put_bucket(self, request: Request, bucket: str) -> HttpResponse:
-        """Create a bucket, or confirm that it exists with the given properties."""
-        name = decode_bucket(bucket)
-        editor = BucketEditor(self.coordinator, request, name)
-        node, stored_bucket, is_new = await editor.put(await _read_properties(request))
+        """Create a bucket, or confirm that it exists with the given properties.
+
+        Only a public bucket needs the header `Dynamo-Manage`.
+        """
+        editor = BucketEditor(self.coordinator, request, decode_bucket(bucket))
+        properties = await _read_properties(request)
+        if properties.public:
+            require_manage_header(request)
+        node, stored_bucket, is_new = await editor.put(properties)
+        if not is_new and request.path.endswith(b"/"):
+            require_manage_header(request)  # This is where the upload of a file `..` arrives.
         content = _changed_bucket_json(request, stored_bucket)
         return json_response(content, 201 if is_new else 200, _coordinator_headers(node))
 
@@ -150,6 +159,7 @@ class BucketsApi:
         body=BucketChangeJson,
         responses={200: ResponseSpec(_ChangedBucketJson, headers=COORDINATOR_HEADER)},
         errors=(OperationRefused("missed_writes", ""), ResultReplaced, SettingsFull),
+        unmanaged="No request for a file has this method.",
     )
     async def change_bucket(self, request: Request, bucket: str) -> HttpResponse:
         """Change the given properties of a bucket."""
@@ -190,8 +200,7 @@ class BucketsApi:
             raise BadRequest(
                 "bad_parameter",
                 f"Nothing was deleted. To delete the bucket {name!r} with all its files, add "
-                "?recursive=true, or use `dynamo bucket rm` of this release. If you meant a file, "
-                "your HTTP library has removed the `..` from its name.",
+                "?recursive=true.",
             )
         node, _ = await self.coordinator.delete_bucket(
             name,

@@ -10,7 +10,12 @@ from dynamo.errors import (
     NoSuchFile,
     NoSuchVersion,
 )
-from dynamo.http.errors import HttpResponse, error_response, json_response
+from dynamo.http.errors import (
+    PROBLEM_JSON,
+    PROBLEM_TYPE,
+    HttpResponse,
+    error_response,
+)
 from dynamo.http.request import Request
 from dynamo.http.route_description import (
     FILE_DELETE,
@@ -99,11 +104,20 @@ _VERSION: ParameterTypes = {"X-Dynamo-Version": documented(str, "The id of this 
 
 
 class _SiblingsJson(msgspec.Struct):
-    """The siblings of a file, newest first."""
+    """The file has siblings, which this lists, newest first. It is also an error document."""
 
     versions: list[SiblingJson]
     context: str
     """The causal context. A write that sends it as `X-Dynamo-Context` replaces all siblings."""
+
+    type: str = f"{PROBLEM_TYPE}siblings"
+    title: str = "Conflict"
+    status: int = 409
+    detail: str = (
+        "Concurrent writes have left several versions of this file. Read one with ?version=ID, or "
+        "all with `Accept: multipart/mixed`. Then store the result with this context."
+    )
+    code: str = "siblings"
 
 
 class StreamWriter(Protocol):
@@ -182,8 +196,13 @@ class FilesApi:
         responses={
             **download_response_specs({**_VERSION, **READ_RESULT_HEADERS, **SIBLING_COUNT}),
             300: ResponseSpec(
-                {"application/json": _SiblingsJson, MULTIPART_MIXED: Binary},
-                "The siblings, newest first. With `Accept: multipart/mixed`, their contents.",
+                {MULTIPART_MIXED: Binary},
+                "The contents of all siblings, newest first, for `Accept: multipart/mixed`.",
+                {**READ_RESULT_HEADERS, **SIBLING_COUNT},
+            ),
+            409: ResponseSpec(
+                {PROBLEM_JSON.decode(): _SiblingsJson},
+                "`siblings`: The file has several siblings. The body lists them, newest first.",
                 {**READ_RESULT_HEADERS, **SIBLING_COUNT},
             ),
         },
@@ -238,7 +257,8 @@ class FilesApi:
             for sibling in siblings:
                 permissions_of(request).require_version_readable(bucket, key, sibling)
             context = context_token(self.coordinator, read_result)
-            return json_response(_SiblingsJson(list_siblings(siblings), context), 300, headers)
+            body = msgspec.json.encode(_SiblingsJson(list_siblings(siblings), context))
+            return HttpResponse(409, [(b"Content-Type", PROBLEM_JSON), *headers], body)
         permissions_of(request).require_version_readable(bucket, key, version)
         version_id = version_id or public_version_id(
             read_result.bucket.properties, read_result.version_id, version

@@ -15,6 +15,7 @@ from twisted.python.failure import Failure
 
 from dynamo.sim.world.history import ClientDisconnect
 from dynamo.sim.world.reactor import Reactor
+from dynamo.text.manage_header import manage_headers
 
 DISCONNECT_POLL_S = 0.25
 HOLD_OPEN_S = 30.0
@@ -71,9 +72,12 @@ class Response:
 def request_bytes(
     method: bytes, target: bytes, headers: list[tuple[bytes, bytes]], body: bytes = b""
 ) -> bytes:
-    """Serialize an HTTP request, adding `Content-Length` if needed."""
+    """Serialize an HTTP request, adding `Content-Length` and `Dynamo-Manage` if needed."""
     lines = [method + b" " + target + b" HTTP/1.1\r\nHost: localhost"]
     lines += [name + b": " + value for name, value in headers]
+    names = {name.decode().title() for name, _ in headers}
+    manage = manage_headers(method.decode(), target.decode("latin-1"))
+    lines += [f"{name}: {value}".encode() for name, value in manage.items() if name not in names]
     if body or method in (b"PUT", b"POST", b"PATCH"):
         lines.append(b"Content-Length: %d" % len(body))
     return b"\r\n".join(lines) + b"\r\n\r\n" + body

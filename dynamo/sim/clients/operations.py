@@ -42,7 +42,7 @@ async def read_key(
     visible_ids: frozenset[str]
     if response.status == 200:
         visible_ids = client.verify_body(operation, response, response.etag)
-    elif response.status == 300:
+    elif response.status == 409:
         versions = msgspec.json.decode(response.body)["versions"]
         write_ids = [client.identify_write(operation, version["etag"]) for version in versions]
         known_ids = [write_id for write_id in write_ids if write_id]

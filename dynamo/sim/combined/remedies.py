@@ -60,7 +60,7 @@ STUCK_S = 120.0
 RECOVERY_TIMEOUT_S = 300.0
 
 LASTING_PROBLEMS = frozenset(
-    ("open_to_clients", "open_to_strangers", "files_set_aside", "store_rebuilt", "rebuild_done")
+    ("open_to_strangers", "files_set_aside", "store_rebuilt", "rebuild_done")
 ) | {"fragments_orphaned"}
 """Warnings that say nothing about the files that must be served."""
 

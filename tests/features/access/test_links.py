@@ -318,8 +318,8 @@ def test_a_link_serves_the_newest_sibling(access: str, options: dict[str, str]) 
     assert store.visit("GET", link, Range="bytes=0-2").body == b"new"
     # A signature covers the method.
     assert store.visit("HEAD", link).status == (200 if access == "open" else 403)
-    assert store.visit("GET", path, **owner).status == 300
+    assert store.visit("GET", path, **owner).status == 409
     # Whoever saw only one sibling must not replace the other.
     seen = download.headers["x-dynamo-context"]
     store.visit("PUT", path, b"edited", X_Dynamo_Context=seen, **owner)
-    assert store.visit("GET", path, **owner).status == 300
+    assert store.visit("GET", path, **owner).status == 409

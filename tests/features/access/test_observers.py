@@ -102,7 +102,7 @@ def plant_secrets(store):
     send(ROOT, "PUT /box?policy", policy)
     send(ROOT, "PUT /box/open", b"planted", x_amz_meta_note="planted", x_amz_tagging="a=planted")
     send(ROOT, "PUT /box/site/page", b"planted")
-    send("", "GET /box/site/page", referer="planted-referer")
+    send("", "GET /box/site/page", referer="planted-referer", user_agent="planted-agent")
     link = json.loads(send(ROOT, "POST /v1/links", {"bucket": "box", "key": "open"}).body)["url"]
     _, _, path, query, _ = urlsplit(link)
     send("", f"GET {path}?{query}")

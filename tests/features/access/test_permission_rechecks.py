@@ -7,6 +7,7 @@ import pytest
 from twisted.internet.protocol import ClientFactory, Protocol
 
 from dynamo.sim.world.reactor import Reactor
+from dynamo.text.manage_header import manage_headers
 from tests.support.cluster import API_PORT, S3_PORT
 from tests.support.http import Response, chunked, multipart, read_responses
 from tests.support.s3 import ADMIN, LOOPBACK, MIB, WITH_KEYS, S3Cluster, request_of
@@ -27,6 +28,7 @@ class SlowClient(Protocol):
     def __init__(self, s3: S3Cluster, head: str, token: str, port: int) -> None:
         self._cluster, self.received, self.is_open = s3.cluster, b"", False
         lines = (f"{head} HTTP/1.1", "Host: localhost", f"Authorization: Bearer {token}")
+        lines += tuple(map(": ".join, manage_headers(*head.split()).items()))
         self._head = "\r\n".join((*lines, "Transfer-Encoding: chunked", "", "")).encode()
         factory = ClientFactory()
         factory.noisy, factory.protocol = False, lambda: self  # type: ignore[assignment]

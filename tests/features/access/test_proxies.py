@@ -9,7 +9,7 @@ from dynamo.http.forwarded import PROXY_HEADERS
 from dynamo.kernel.settings import Settings
 from tests.support.cluster import API_PORT, S3_PORT
 from tests.support.linked_store import FILES, OWNER, LinkedStore
-from tests.support.s3 import S3Cluster
+from tests.support.s3 import S3Cluster, request_of
 
 FORWARDED = {"X-Forwarded-For": "192.0.2.7"}
 OWN_NETWORK = {"aws:SourceIp": "127.0.0.0/24"}
@@ -32,7 +32,7 @@ def start_on_loopback(**settings):
 
 @pytest.fixture(scope="module")
 def open_store() -> S3Cluster:
-    store = start_on_loopback(access=None)
+    store = start_on_loopback(access="local")
     for bucket in ("box", "minio", "www.example.com"):
         assert store.ask("PUT", f"/{bucket}").status == 200
         for key in ("a", "minio/health/live", "health/live"):
@@ -42,7 +42,7 @@ def open_store() -> S3Cluster:
 
 
 @pytest.mark.parametrize("header", sorted(PROXY_HEADERS))
-def test_a_node_that_is_open_by_default_refuses_each_sign_of_a_proxy(open_store, header):
+def test_a_node_with_local_access_refuses_each_sign_of_a_proxy(open_store, header):
     for port, path in PATHS.items():
         answer = open_store.ask("GET", path, headers={header.decode(): "x"}, port=port)
         assert answer.status == 403
@@ -71,6 +71,12 @@ def test_no_route_is_open_to_a_proxy(open_store, port, line, headers):
     assert (answer.status, b"through a proxy" in answer.body) == (403, True)
 
 
+def test_http_1_0_counts_as_a_proxy(open_store):
+    for port, path in PATHS.items():
+        request = request_of("GET", path).replace(b"HTTP/1.1", b"HTTP/1.0")
+        assert open_store.send(request, port=port).status == 403
+
+
 def test_health_checks_pass_through_a_proxy(open_store):
     for port, path in (
         (API_PORT, "/healthz"),
@@ -82,7 +88,7 @@ def test_health_checks_pass_through_a_proxy(open_store):
 
 
 def test_a_listed_proxy_is_refused_too_as_the_doctor_foresees():
-    store = start_on_loopback(access=None, http={"trusted_proxies": ["127.0.0.1"]})
+    store = start_on_loopback(access="local", http={"trusted_proxies": ["127.0.0.1"]})
     assert list_problems(store.ask("GET", "/v1/problems", port=API_PORT))["proxy_refused"] == "note"
     assert store.ask("GET", "/", headers=FORWARDED).status == 403
 

@@ -126,16 +126,30 @@ def test_a_revocation_during_an_exclusion_applies_to_the_earlier_copy():
     assert not new.can_read("cache/private", "former")
 
 
-def test_the_earlier_snapshots_expire_after_their_retention_without_a_question(site):
+def test_the_last_snapshot_with_an_excluded_bucket_is_pruned_only_with_consent(site):
     run_daily(site, 1, "--keep 3d")
     run_daily(site, 3, "--exclude cache")
-    assert site.counts("ls dir")["snapshots"][0]["excluded"] == []
-    assert "The others exclude cache." in site.run("prune dir --dry-run").stderr
+    assert "No other snapshot has cache." in site.run("prune dir --dry-run").stderr
     pass_days(site, 0.2)
-    result = site.counts("make dir --exclude cache")
-    assert result["warnings"] == ["The last snapshot with cache has been pruned."]
+    assert "needs confirmation" in site.run("make dir --exclude cache").stderr
+    assert site.counts("ls dir")["snapshots"][0]["excluded"] == []
+    result = site.counts("make dir --exclude cache --yes")
+    assert result["warnings"][-1] == "The last snapshot with cache has been pruned."
     assert result["freed"] > len(LARGE)
     assert "intact" in site.run("check dir").stderr
+
+
+def test_the_last_snapshot_with_a_small_deleted_bucket_needs_consent_too(site):
+    for name in ("small", "empty"):
+        site.s3.make_bucket(name)
+    site.s3.put("a", b"a", "small")
+    run_daily(site, 1, "--keep 3d")
+    for name in ("small", "empty"):
+        site.s3.call("DELETE", f"/v1/buckets/{name}?purge=true", status=204)
+    run_daily(site, 3)
+    pass_days(site, 0.2)
+    assert "No other snapshot has small." in site.run("make dir").stderr
+    assert len(snapshots()) == 5
 
 
 @pytest.mark.long

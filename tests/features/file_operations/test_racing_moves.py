@@ -41,7 +41,7 @@ def assert_race_loses_nothing(bucket, monkeypatch, nodes, *, has_siblings=False)
     names = "abt"
     if has_siblings:
         assert outcomes == [(200, None)] * 2
-        siblings = decode(bucket.get("t"), 300)["versions"]
+        siblings = decode(bucket.get("t"), 409)["versions"]
         answers = [bucket.get("t", sibling["id"]) for sibling in siblings]
     else:
         assert outcomes == [(200, None), (409, "file_exists")]

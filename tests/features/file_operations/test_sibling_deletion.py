@@ -23,7 +23,7 @@ def write_siblings(bucket, nodes):
 
 
 def read_siblings(bucket):
-    siblings = decode(bucket.get("a"), 300)["versions"]
+    siblings = decode(bucket.get("a"), 409)["versions"]
     return sorted((bucket.get("a", each["id"]).body, each["modified"]) for each in siblings)
 
 

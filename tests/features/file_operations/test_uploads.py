@@ -47,7 +47,7 @@ def test_a_completion_replaces_only_what_its_context_covers(store):
     bucket.put("a", b"before", x_dynamo_context=context)
     file = decode(bucket.complete("a", *upload, x_dynamo_context=context))
     bucket.put("a", b"after", x_dynamo_context=context)
-    siblings = decode(bucket.get("a"), 300)["versions"]
+    siblings = decode(bucket.get("a"), 409)["versions"]
     assert [bucket.get("a", each["id"]).body for each in siblings] == [
         b"after",
         b"parts",

@@ -305,6 +305,46 @@ def test_a_policy_that_demands_encryption_is_met():
     assert scene.store.current("a").tags == {"a": "b"}
 
 
+@pytest.mark.parametrize("is_encrypted", [False, True])
+@pytest.mark.parametrize("may_read_default", [False, True])
+def test_no_copy_evades_the_kms_key_of_the_target(is_encrypted, may_read_default):
+    scene, may_use_kms = Scene(), []
+
+    def use_kms(call):
+        if (
+            call.name in ("PUT", "POST uploads")
+            and call.headers.setdefault(SSE, "aws:kms") == "aws:kms"
+            and not may_use_kms
+        ):
+            raise Refusal(403, "AccessDenied")
+
+    def get_default(call):
+        if not may_read_default:
+            raise Refusal(403, "AccessDenied")
+        return 200, {}, b"<Configuration><SSEAlgorithm>aws:kms</SSEAlgorithm></Configuration>"
+
+    scene.store.rules.append(use_kms)
+    scene.store.get_bucket_encryption = get_default
+    scene.here.put("a", **({"x_amz_server_side_encryption": "AES256"} if is_encrypted else {}))
+    scene.add()
+    assert "kms:GenerateDataKey" in scene.state()["last_error"]
+    assert scene.store.bodies() == {}
+    may_use_kms.append(True)
+    scene.state(after_s=600)
+    assert scene.store.current("a").headers[SSE] == "aws:kms"
+
+
+def test_the_words_of_a_target_stay_out_of_the_problems():
+    scene = Scene()
+    scene.copy()
+    scene.refuse("PUT", 403, "AccessDenied", 'The "token" planted: is bad')
+    scene.here.put("a")
+    assert "planted" in scene.state(after_s=120)["last_error"]
+    problems = str(scene.here.call("GET", "/v1/problems"))
+    assert "403 AccessDenied" in problems
+    assert "planted" not in problems + str(scene.here.call("GET", "/v1/events?past=100"))
+
+
 def test_an_encrypted_file_gets_the_key_that_the_bucket_has_by_default():
     scene, kms = Scene(), {SSE: "aws:kms", f"{SSE}-aws-kms-key-id": "arn:key"}
 

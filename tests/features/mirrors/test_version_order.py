@@ -165,7 +165,7 @@ def test_the_target_follows_the_deletion_of_the_newest_sibling(monkeypatch, is_n
     mirror = here.mirror_to(there)
     settle(here)
     for survivor in (b"second", b"first"):
-        newest = here.call("GET", path, None, 300)["versions"][0]["id"]
+        newest = here.call("GET", path, None, 409)["versions"][0]["id"]
         here.call("DELETE", f"/v1/buckets/box/versions/k?version={newest}", None, 204)
         settle(here)
         assert there.contents() == {"k": survivor}

@@ -20,18 +20,18 @@ def load_state(disk: Disk) -> NodeState:
 
 
 @pytest.mark.parametrize(
-    ("release", "predates_access_keys", "has_unnumbered_purges"),
+    ("release", "has_unnumbered_purges"),
     [
-        (None, True, True),
-        (b"0.1.0", False, True),
-        (b"0.6.0", False, True),
-        (b"0.7.0", False, False),
-        (b"0.10.0", False, False),
-        (b"1.0.0", False, False),
+        (None, True),
+        (b"0.1.0", True),
+        (b"0.6.0", True),
+        (b"0.7.0", False),
+        (b"0.10.0", False),
+        (b"1.0.0", False),
     ],
 )
 def test_the_creator_of_a_store_decides_its_age(
-    release: bytes | None, predates_access_keys: bool, has_unnumbered_purges: bool
+    release: bytes | None, has_unnumbered_purges: bool
 ) -> None:
     disk = Disk()
     now(load_state(disk).save("n1", "demo/64"))
@@ -39,13 +39,12 @@ def test_the_creator_of_a_store_decides_its_age(
     if release:
         disk.engine.commit([lambda txn: write_fact(txn, RELEASE, release)])
     state = load_state(disk)
-    assert state.predates_access_keys == predates_access_keys
     assert state.has_unnumbered_purges == has_unnumbered_purges
 
 
 def test_an_empty_store_is_not_old() -> None:
     state = load_state(Disk())
-    assert (state.predates_access_keys, state.has_unnumbered_purges) == (False, False)
+    assert not state.has_unnumbered_purges
 
 
 def test_a_member_without_a_stored_version_is_old() -> None:

@@ -27,8 +27,12 @@ class Exchange(msgspec.Struct):
 
 def list_facts(answer: Answer) -> list[str]:
     """Return a line for the status and for each value, so that a later release can add fields."""
-    facts = [f"status: {answer.status}"]
-    if answer.status >= 400:
+    # Up to 1.0.0, the list of a file's siblings had status 300.
+    status = (
+        300 if answer.status == 409 and "x-dynamo-siblings" in answer.headers else answer.status
+    )
+    facts = [f"status: {status}"]
+    if status >= 400:
         return facts
     if "etag" in answer.headers:
         names = filter(FILE_HEADERS.fullmatch, answer.headers)

@@ -80,7 +80,12 @@ _TARGETED = {
     "presigned-PutObject": ("?x-amz-checksum-crc32=AAAAAA==", f"?x-amz-checksum-sha256={_SHA256}"),
     "presigned-v1-get": ("?X-Amz-Meta-User=7",),
     "presigned-v1-put": ("?X-Amz-Acl=private", "?X-Amz-Server-Side-Encryption=AES256"),
-    "v1-delete-bucket": ('{"force": true}', '{"name": "BUCKET"}', '{"prefix": "dir/"}'),
+    "v1-delete-bucket": (
+        "dynamo-manage: ",
+        '{"force": true}',
+        '{"name": "BUCKET"}',
+        '{"prefix": "dir/"}',
+    ),
 }
 """Extras that have a meaning near that of one operation. Each is sent alone."""
 

@@ -291,5 +291,5 @@ def _describe_file(node: Node, path: str) -> tuple[int, str, str]:
         return len(content), content[:20], ""
     answer = node.send(_file_request("GET", path))
     if answer.status != 200:
-        return 0, SIBLINGS if answer.status == 300 else f"<{answer.status}>", ""
+        return 0, SIBLINGS if answer.status in (300, 409) else f"<{answer.status}>", ""
     return len(answer.body), answer.body[:20].decode(), answer.headers["content-type"]

@@ -16,6 +16,7 @@ from urllib.parse import quote
 
 import attrs
 
+from dynamo.text.manage_header import manage_headers
 from tests.support.processes import ASK_S, Answer, Cluster, form, free_ports
 from tests.support.signing import Signer
 
@@ -80,6 +81,9 @@ class Node:
         elif body.startswith(b"<"):
             headers["content-md5"] = base64.b64encode(hashlib.md5(body).digest()).decode()
         target, headers = _authenticate(attrs.evolve(request, headers=headers, body=body), key)
+        # The changelog's step, which must work with both releases. An empty value omits it.
+        if headers.pop("dynamo-manage", None) != "":
+            headers |= manage_headers(request.method, target)
         port = self._s3_port if request.is_s3 else self.process.api
         with closing(HTTPConnection("127.0.0.1", port, timeout=ASK_S)) as connection:
             connection.request(request.method, target, body or None, {**headers, "host": HOST})

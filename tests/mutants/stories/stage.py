@@ -98,7 +98,7 @@ class Stage(Cluster):
         answer = self.answer(at, self._object_request(b"GET", key, options))
         if answer.status == 200:
             return [answer.body.decode(errors="replace")]
-        if answer.status == 300:
+        if answer.status == 409:
             return sorted(body.decode() for body in self.get(key, at=at, **options).siblings)
         return [] if answer.status == 404 else REFUSED
 

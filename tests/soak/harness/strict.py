@@ -248,11 +248,11 @@ class Client:
         if key in self.retired:
             return None
         seq, found = self.held[key], self.load.found
-        status, head, body = await self._ask("GET", f"{BUCKET}/objects/{key}", ok=(200, 300, 404))
+        status, head, body = await self._ask("GET", f"{BUCKET}/objects/{key}", ok=(200, 409, 404))
         if status == 404 and seq:
             found.missing += 1
             found.tell(f"{key} was stored, but is not found")
-        elif status == 300 or (status == 200 and (not seq or body != self._body(key, seq))):
+        elif status == 409 or (status == 200 and (not seq or body != self._body(key, seq))):
             found.wrong += 1
             found.tell(
                 f"{key} has another version than was {'stored' if seq else 'deleted'} ({status})"

@@ -15,7 +15,6 @@ from dynamo.cli_support.terminal import print_message
 from dynamo.client.failure import EXIT_TEMPFAIL, Failure
 from dynamo.features.backup.engine import pages
 from dynamo.features.backup.engine.check import require_intact
-from dynamo.features.backup.engine.exclusions import find_last_copies
 from dynamo.features.backup.engine.progress import WarningCollector, format_snapshot_time
 from dynamo.features.backup.engine.repository import STATES, BackupFileDamaged, BackupRepository
 from dynamo.features.backup.engine.revocations import list_revocation_blobs
@@ -31,7 +30,7 @@ class PrunePlan(NamedTuple):
 
     summary: str
     concern: str
-    """A warning if pruning would delete an unusual amount of data, or ""."""
+    """A warning if pruning would delete a bucket's last copy or unusually much data, or ""."""
 
 
 @attrs.define(eq=False)
@@ -79,7 +78,7 @@ class Pruner:
                 timing_concern = retention.explain_unusual_timing(
                     times, expired, keep_ms, self.now_ms
                 )
-            # Buckets that were excluded for a whole retention period are meant to expire.
+            # The size of a bucket that has been excluded for so long says nothing about a loss.
             dropped = frozenset.intersection(*(usage.excluded for usage in retained))
             loss_concern = retention.explain_unusual_loss(
                 references.measure_expired(expired, dropped), retained
@@ -89,13 +88,28 @@ class Pruner:
                 f"{len(times)} snapshots, up to "
                 f"{format_snapshot_time(max(expired), self.now_ms / 1000)}."
             )
-            last_copies = render_names(sorted(find_last_copies(self.repo, dropped)))
-            if last_copies:
-                summary += f" The others exclude {last_copies}."
-            if approve(PrunePlan(summary, f"{timing_concern} {loss_concern}".strip())):
+            last_copies = render_names(sorted(self._find_last_buckets(times, expired)))
+            copy_concern = f"No other snapshot has {last_copies}." if last_copies else ""
+            concern = " ".join(filter(None, (timing_concern, loss_concern, copy_concern)))
+            if approve(PrunePlan(summary, concern)):
                 self._sweep(expired, references)
                 if last_copies:
                     self.warnings.add(f"The last snapshot with {last_copies} has been pruned.")
+
+    def _find_last_buckets(self, times: Collection[int], expired: Collection[int]) -> set[str]:
+        """Return the buckets that have files in an expired snapshot, and are in no other."""
+        retained = (self.repo.read_snapshot(time_ms) for time_ms in times if time_ms not in expired)
+        kept_names = {state.bucket.name for snapshot in retained for state in snapshot.buckets}
+        names: set[str] = set()
+        for time_ms in expired:
+            with suppress(BackupFileDamaged):
+                names.update(
+                    state.bucket.name
+                    for state in self.repo.read_snapshot(time_ms).buckets
+                    if state.bucket.name not in kept_names
+                    and pages.sum_totals(self.repo, (state,)).versions
+                )
+        return names
 
     def _list_snapshots(self) -> list[int]:
         """Return all snapshot times. Fail if one is missing, since it may yet be recovered."""

@@ -7,6 +7,9 @@ export const LOGGED_OUT = new Set(["no_credentials", "unknown_key", "key_expired
 /** Routes that need an access key rather than the admin token. */
 const OF_FILES = /^v1\/(links|limits|ring\/[^/]+\/|buckets\/[^/]+\/(objects|versions|deleted|restore|tags|retention|legal-hold|zip|fragments|uploads|parts|copy|move))/;
 
+/** Routes that refuse the header Dynamo-Manage, as in `dynamo/text/manage_header.py`. */
+const FILE_PATH = /^v1\/buckets\/[^/?]+\/(objects|uploads|parts|copy|move|tags|zip)($|[/?])/;
+
 let credentials = {};
 let refused = () => {};
 
@@ -20,6 +23,12 @@ export function authorized(path, headers) {
   const {key, token} = credentials;
   const credential = OF_FILES.test(path) ? key || token : token || key;
   return credential ? {Authorization: `Bearer ${credential}`, ...headers} : {...headers};
+}
+
+/** Return the header that a request needs if it may change more than files. */
+export function manageHeaders(method, path) {
+  const isChange = ["PUT", "POST", "DELETE"].includes(method) && path.startsWith("v1/");
+  return isChange && !FILE_PATH.test(path) ? {"Dynamo-Manage": "true"} : {};
 }
 
 /** Call `listener` with the error when a node rejects the user's credential. */
@@ -76,18 +85,22 @@ function segment(name) {
 /** Return the node's response, never a cached one, whatever its status. Throw only on a network error. */
 export async function ask(method, path, {body, headers, signal} = {}) {
   try {
-    return await fetch(path, {method, body, headers: authorized(path, headers), signal, cache: "no-store"});
+    const fields = authorized(path, {...manageHeaders(method, path), ...headers});
+    return await fetch(path, {method, body, headers: fields, signal, cache: "no-store"});
   } catch (error) {
     if (error.name === "AbortError") throw error;
     throw new ApiError(0, "no_answer", "The node is not responding.");
   }
 }
 
+/** Return true if a read has got the list of a file's siblings. A node of 1.0.0 sends it with status 300. */
+export const listsSiblings = ({status, headers}) => [300, 409].includes(status) && headers.has("X-Dynamo-Siblings");
+
 /** Send a request and return the response. Throw an `ApiError` if it is not a success. */
 export async function send(method, path, options) {
   const report = watchRefusal();
   const response = await ask(method, path, options);
-  if (response.ok || response.status === 300) return response;
+  if (response.ok || listsSiblings(response)) return response;
   const told = await response.json().catch(() => null);
   throw report(errorOf(response.status, told, response.headers.get("Retry-After")));
 }

@@ -8,12 +8,13 @@ const VARIABLES = {accessKey: "DYNAMO_KEY", adminToken: "DYNAMO_ADMIN_TOKEN"};
 const quoted = text => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 
 /** Return the curl command for an operation, with its required fields. */
-export function curlLine({method, path, requestBody, security}) {
+export function curlLine({method, path, parameters, requestBody, security}) {
   const address = new URL(`.${path.replace(/\{(\w+)\}/g, (_, name) => name.toUpperCase())}`, document.baseURI);
   const body = bodyOptions(requestBody?.content ?? {});
   const isImplied = body[0]?.startsWith("-T") || (method === "POST" && body.length);
   const how = isImplied ? [] : METHODS[method] ?? [`-X ${method}`];
-  const [first, more] = [["curl", ...how, quoted(address.href)].join(" "), [...credential(security), ...body]];
+  const manage = parameters?.some(({name, required}) => required && name === "Dynamo-Manage") ? ["-H 'Dynamo-Manage: true'"] : [];
+  const [first, more] = [["curl", ...how, quoted(address.href)].join(" "), [...credential(security), ...manage, ...body]];
   return [first, ...more].join(more.length > 1 ? " \\\n  " : " ");
 }
 

@@ -1,7 +1,7 @@
 // The panel of the open file: preview, actions, properties and replicas.
 import {html, nothing} from "./vendor/lit-html.js";
 import {once} from "./actions.js";
-import {ask, errorOf, get, pathOf} from "./api.js";
+import {ask, errorOf, get, listsSiblings, pathOf} from "./api.js";
 import {byAuthor} from "./authors.js";
 import {redraw} from "./drawing.js";
 import {copyAndRenameButtons} from "./file_copies.js";
@@ -62,7 +62,7 @@ export async function readFile() {
     const response = await ask("HEAD", path, {signal});
     const context = response.headers.get("X-Dynamo-Context");
     let [file, versions] = [null, null];
-    if (response.status === 300) {
+    if (listsSiblings(response)) {
       ({versions} = await get(path, {signal}));
       versions = await Promise.all(versions.map(version => readVersion(bucket, key, version, signal)));
     } else if (response.ok) {

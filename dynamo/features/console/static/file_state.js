@@ -1,5 +1,5 @@
 // The present state of one file, and writes that replace only the state that the user has seen.
-import {ask, errorOf, get, pathOf, send} from "./api.js";
+import {ask, errorOf, get, listsSiblings, pathOf, send} from "./api.js";
 import {bucketNamed} from "./bucket_list.js";
 import {within} from "./long_requests.js";
 import {may} from "./session.js";
@@ -36,7 +36,7 @@ export async function readState(bucket, key, signal = new AbortController().sign
   const path = pathOf(bucket, key);
   const {headers, status, ok} = await ask("HEAD", path, {signal: within(signal)});
   const context = headers.get("X-Dynamo-Context");
-  if (context && !ok) return {exists: status === 300, context};
+  if (context && !ok) return {exists: listsSiblings({status, headers}), context};
   if (context) {
     const etag = headers.get("ETag")?.replaceAll('"', "");
     return {exists: true, context, etag, size: Number(headers.get("Content-Length")), modified: headers.get("Last-Modified") ?? ""};

@@ -1,5 +1,5 @@
 // Requests that may take any time, as long as bytes move: uploads, completions, copies and moves.
-import {ApiError, authorized, errorOf, watchRefusal} from "./api.js";
+import {ApiError, authorized, errorOf, manageHeaders, watchRefusal} from "./api.js";
 
 /** The inactivity timeout of a request. */
 export const SILENCE_MS = 60000;
@@ -54,7 +54,8 @@ function transfer(method, path, body, headers, signal, progress = () => {}) {
     const request = new XMLHttpRequest();
     request.open(method, path);
     request.responseType = "json";
-    for (const [name, value] of Object.entries(authorized(path, headers))) request.setRequestHeader(name, value);
+    const fields = authorized(path, {...manageHeaders(method, path), ...headers});
+    for (const [name, value] of Object.entries(fields)) request.setRequestHeader(name, value);
     const abort = () => request.abort();
     let timer = setTimeout(abort, SILENCE_MS);
     const restartTimer = extraMs => {

@@ -12,6 +12,7 @@ from dynamo.features.deliveries.rules.deliveries import GAP_WARNING_MS, Delivery
 from dynamo.features.deliveries.rules.waiting_deletes import describe_waiting_deletes
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy, Severity
 from dynamo.text.phrases import NAMES_MAX, format_count, format_names, format_seconds
+from dynamo.text.redaction import redact_target_text
 
 FAILURE_GRACE_S = 5.0
 """How long a target must keep failing before it is reported."""
@@ -142,11 +143,17 @@ def _is_in_state(delivery: DeliveryStatus, state: str) -> bool:
     return delivery.state == state and not has_only_refused
 
 
+def _describe_error(status: DeliveryStatus) -> str:
+    """Return the last error as observers may see it."""
+    error = redact_target_text(status.last_error)
+    return error if error == status.last_error else f"{error} `dynamo mirror ls` has its message."
+
+
 def _describe_failure(statuses: Statuses, messages: TargetMessages) -> ProblemText:
     latest_failure = max(statuses, key=lambda delivery: delivery.last_error_ms)
     details = (
-        f"{latest_failure.last_error} {_describe_backlog(statuses)} Delivery resumes when the "
-        "target recovers."
+        f"{_describe_error(latest_failure)} {_describe_backlog(statuses)} Delivery resumes when "
+        "the target recovers."
     )
     return "is unreachable or rejects requests", details, messages.if_failing
 
@@ -171,7 +178,7 @@ def _describe_refusals(statuses: Statuses, messages: TargetMessages) -> ProblemT
     examples = format_examples(
         [f"{status.bucket}/{key}" for status in statuses for key in status.refused_keys], count
     )
-    details = f"The target lacks {files}: {examples}. {statuses[0].last_error}"
+    details = f"The target lacks {files}: {examples}. {_describe_error(statuses[0])}"
     if not any(status.deletes_wait_for for status in statuses):
         details += " All other files are sent."
     return "rejects some files", details, messages.if_refusing

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.s3_client.responses import KEY_CODES, TOKEN_CODES, ErrorResponse
+from dynamo.text.redaction import quote_target_text
 
 _TARGET_WIDE_CODES = frozenset(
     (
@@ -18,6 +19,10 @@ _TARGET_WIDE_CODES = frozenset(
 """Error codes that affect the whole target rather than one file."""
 
 _GENERIC_DENIAL = re.compile(r"(access denied|not entitled|forbidden.*)?\.?", re.IGNORECASE)
+_ENCRYPTION_ADVICE = (
+    "With a KMS key it also needs kms:GenerateDataKey, and with a policy that demands encryption "
+    "s3:GetEncryptionConfiguration."
+)
 _NEW_KEY_ADVICE = "Give the mirror a new key with `dynamo mirror add` or `dynamo remote add`."
 
 
@@ -47,7 +52,8 @@ class StoreRefused(DeliveryFailed):
         self.store_message = error.message
         self.status = status = error.status
         self.subject = "key_id" if response.status == 403 else ""
-        message = error.describe("The target", response.status)
+        quoted = error._replace(message=quote_target_text(error.message))
+        message = quoted.describe("The target", response.status)
         is_busy = error.is_over_cap or error.is_redirect or status in (401, 429, 502, 503, 504, 507)
         # Garage mentions a bad signature only in the message, not in the code.
         self.is_signature_error = (
@@ -100,10 +106,9 @@ def _describe_missing_permission(request: FailedRequestInfo) -> str:
     verb = {"GET": "Get", "HEAD": "Get", "DELETE": "Delete"}.get(method, "Put")
     if request.key:
         action = verb + "Object" + "Version" * ("versionId" in query)
-        return (
-            f"The key needs the permission s3:{action}{'Tagging' * ('tagging' in query)} on the "
-            "target."
-        )
+        action += "Tagging" if "tagging" in query else ""
+        advice = f"The key needs the permission s3:{action} on the target."
+        return f"{advice} {_ENCRYPTION_ADVICE}" if action == "PutObject" else advice
     if "versioning" in query:
         return f"The key needs the permission s3:{verb}BucketVersioning on the target."
     if method == "PUT":

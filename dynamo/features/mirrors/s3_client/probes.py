@@ -24,6 +24,7 @@ from dynamo.features.mirrors.s3_client.remote_bucket import (
 )
 from dynamo.features.mirrors.s3_client.workarounds import (
     ENCRYPTION,
+    ENCRYPTION_CHECK_S,
     WorkaroundNegotiator,
     tag_header,
 )
@@ -65,6 +66,8 @@ class TargetProber:
     _supports_tags: bool | None = None
     _encryption: Headers | None = None
     """The headers that enable encryption on the target, or None until probed."""
+
+    _encryption_probed_at: float = 0.0
 
     async def find_name_problem(self, key: str) -> str:
         """Return why the target cannot store this key, or "" if it can."""
@@ -119,22 +122,26 @@ class TargetProber:
     async def find_encryption_headers(self, key: str) -> Headers:
         """Return the headers that enable encryption. Raise `DeliveryFailed` if it is
         unsupported."""
-        if self._encryption is not None:
+        now = self.target.clock.seconds()
+        if self._encryption is not None and now < self._encryption_probed_at + ENCRYPTION_CHECK_S:
             return self._encryption
         if self.always_encrypts:
             return {}
         reason = "The target would not encrypt the copy."
-        # Try the bucket default first, since a policy may require its KMS key.
-        for request_headers in ({}, {ENCRYPTION: b"AES256"}):
-            try:
-                self._encryption = await self._probe_encryption(key, request_headers)
-            except StoreRefused as error:
-                if error.status not in (400, 403, 500, 501) or error.is_down:
-                    raise
-                reason = str(error)
-            if self._encryption is not None:
-                return self._encryption
-        raise DeliveryFailed(f"{reason} {_NEEDS_ENCRYPTION}")
+        try:
+            # A request for SSE-S3 would override a KMS key, so only an unencrypted upload allows
+            # it.
+            self._encryption = await self._probe_encryption(
+                key, {}
+            ) or await self._probe_encryption(key, {ENCRYPTION: b"AES256"})
+        except StoreRefused as error:
+            if error.status not in (400, 403, 500, 501) or error.is_down:
+                raise
+            self._encryption, reason = None, str(error)
+        if self._encryption is None:
+            raise DeliveryFailed(f"{reason} {_NEEDS_ENCRYPTION}")
+        self._encryption_probed_at = now
+        return self._encryption
 
     async def _probe_encryption(self, key: str, request_headers: Headers) -> Headers | None:
         """Return the encryption headers of a test upload, or None if it is unencrypted."""

@@ -14,7 +14,12 @@ import attrs
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
 from dynamo.features.mirrors.s3_client.labels import LABEL, move_label_to_cache_control
-from dynamo.features.mirrors.s3_client.remote_bucket import Headers, RemoteBucketClient, read_etag
+from dynamo.features.mirrors.s3_client.remote_bucket import (
+    Headers,
+    RemoteBucketClient,
+    read_etag,
+    read_xml,
+)
 from dynamo.features.s3_client.header_encoding import META, encode_ascii
 
 ENCRYPTION = b"x-amz-server-side-encryption"
@@ -26,6 +31,9 @@ ATTEMPTS_MAX = 8
 
 RETRY_S = 3600.0
 """Seconds until a cached workaround expires, since providers and permissions change."""
+
+ENCRYPTION_CHECK_S = 60.0
+"""Seconds until the target's default encryption is checked again."""
 
 META_BYTES_MAX = 2048
 """Metadata size that all providers accept, including full header names."""
@@ -99,6 +107,12 @@ def _omit_header_workaround(name: bytes) -> Workaround:
     )
 
 
+_REQUEST_ENCRYPTION = Workaround(
+    _request_encryption, lambda error: error.store_code == "AccessDenied", ENCRYPTION_CHECK_S
+)
+"""Many policies at AWS deny each upload that does not ask for encryption. The header overrides the
+bucket's default, so it is sent only if that default is known to be no stronger."""
+
 _WORKAROUNDS = (
     # Ceph does not strip the quotes from If-Match.
     Workaround(_unquote_etag, lambda error: error.status == 412, inf),
@@ -110,8 +124,7 @@ _WORKAROUNDS = (
     Workaround(_shrink_metadata, lambda error: error.status in (400, 431)),
     # Not cached, so that non-ASCII values which the target accepts stay unencoded.
     Workaround(_encode_as_ascii, lambda error: error.status == 400 or error.is_signature_error),
-    # Many policies at AWS deny each upload that does not ask for encryption.
-    Workaround(_request_encryption, lambda error: error.store_code == "AccessDenied", RETRY_S),
+    _REQUEST_ENCRYPTION,
     Workaround(
         _make_header_remover(TAGS), lambda error: _is_unsupported(error, "tagging"), RETRY_S, "tags"
     ),
@@ -163,7 +176,7 @@ class WorkaroundNegotiator:
                 ):
                     raise
                 errors.append(error)
-                extensions = [fixes | {fix} for fix in _WORKAROUNDS if fix.may_help(error)]
+                extensions = [fixes | {fix} for fix in await self._suggest(error, fixed_headers)]
                 if not extensions and (error.is_down or error.status in (404, 409, 413, 500)):
                     raise
                 for candidate in extensions:
@@ -179,6 +192,24 @@ class WorkaroundNegotiator:
                 } - {""}
                 return response
         raise _find_root_cause(errors)
+
+    async def _suggest(self, error: StoreRefused, headers: Headers) -> list[Workaround]:
+        """Return the workarounds that may help after this error, and can do no harm."""
+        fixes = [fix for fix in _WORKAROUNDS if fix.may_help(error)]
+        adds_encryption = _REQUEST_ENCRYPTION in fixes and _request_encryption(headers) != headers
+        if adds_encryption and not await self._has_weak_default():
+            fixes.remove(_REQUEST_ENCRYPTION)
+        return fixes
+
+    async def _has_weak_default(self) -> bool:
+        """Return True if the target says that its bucket encrypts with SSE-S3, or not at all."""
+        try:
+            root = read_xml(await self.target.request("GET", query={"encryption": ""}))
+        except StoreRefused as error:
+            # A store that does not implement the request has no defaults.
+            has_none = error.store_code == "ServerSideEncryptionConfigurationNotFoundError"
+            return has_none or error.status == 501
+        return {element.text for element in root.iter("SSEAlgorithm")} == {"AES256"}
 
     async def _is_precondition_met(self, key: str, headers: Mapping[bytes, bytes]) -> bool:
         """Return True if a precondition actually holds, although the target returned 412."""

@@ -13,7 +13,6 @@ from array import array
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from math import inf
 from typing import Any
 
 import msgspec
@@ -59,10 +58,6 @@ class Pass(LinkMessage):
     is_secure: bool
     stays_open: bool
 
-    silent_at: float
-    """The earliest time at which the client can have sent the request, on the host's shared
-    clock."""
-
     has_socket: bool
     """True for writes, which pass the client's socket so the receiver can detect a disconnect."""
 
@@ -70,9 +65,6 @@ class Pass(LinkMessage):
 
     age_s: float = 0.0
     """The time since the sender received the request's headers."""
-
-    sent_at: float = inf
-    """When the sender queued this message, on the host's shared clock."""
 
 
 class Tickets(LinkMessage):

@@ -19,7 +19,6 @@ from dynamo.features.multicore.forwarding.tickets import TicketSemaphore
 from dynamo.http.channel import report_request
 from dynamo.http.request import Request
 from dynamo.http.request_body import BufferedBody
-from dynamo.http.response_channel import FRESH_S
 from dynamo.http.site import Site
 from dynamo.kernel.hosts import PROCESSES_MAX
 from dynamo.runtime.node_reactor import IDescriptorReactor
@@ -80,11 +79,9 @@ class ForwardedChannel:
     def stalled_since(self) -> None:
         """Return None, because only the forwarding process can disconnect the client."""
 
-    def has_client_left(self, age_s: float = FRESH_S) -> bool:
+    def has_client_left(self) -> bool:
         """Check for a client disconnect, since either process may have stalled."""
-        if self._socket is None or self.site.reactor.seconds() - self._message.silent_at < age_s:
-            return False
-        return self._socket.has_client_left()
+        return self._socket is not None and self._socket.has_client_left()
 
     @property
     def blocked(self) -> bool:
@@ -214,7 +211,6 @@ class ForwarderConnection:
         request.received_bytes = len(message.body)
         request.is_counted = is_taken_back
         request.started -= message.age_s
-        request.waited_s = max(0.0, site.reactor.seconds() - message.sent_at)
         site.router.serve(request)
         if request.finished:
             self.link.flush_early()

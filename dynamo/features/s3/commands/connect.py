@@ -106,8 +106,8 @@ def _print_balancer_config(session: Session, program: str, resolver: str) -> Non
     )
     if response.json().get("access") == "open":
         click.echo(
-            "Also set `access: keys`, and give each client a key. A node on loopback refuses the "
-            "balancer's requests until `access` is set.",
+            "Also set `access: keys`, and give each client a key. With `access: local`, a node "
+            "refuses the balancer's requests.",
             err=True,
         )
 

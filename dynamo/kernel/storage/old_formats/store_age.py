@@ -8,14 +8,6 @@ _UNNUMBERED_RELEASES = (b"", *(b"0.%d." % minor for minor in range(7)))
 _NUMBERED_PROTOCOL = 8
 
 
-def predates_access_keys(view: View) -> bool:
-    """Return True if a store that has an actor was created by a release without access keys.
-
-    Those releases did not write the row `RELEASE`.
-    """
-    return view.get("meta", RELEASE) is None
-
-
 def has_unnumbered_purges(view: View) -> bool:
     """Return True if a store that has an actor was created before 0.7.0, which numbers purges."""
     return read_optional_fact(view, RELEASE)[:4] in _UNNUMBERED_RELEASES

@@ -94,9 +94,6 @@ class NodeState:
     has_unnumbered_purges: bool = False
     """True if the directory was created before tombstone purges had generations."""
 
-    predates_access_keys: bool = False
-    """True if the data directory was created before access keys existed."""
-
     is_refilling: bool = False
     """True while this node recovers data from other nodes. It has lost its disk, or it owns keys
     whose data it never had."""
@@ -145,7 +142,6 @@ class NodeState:
         self.incarnation = int.from_bytes(read_fact(view, INCARNATION) or b"")
         if view.get("meta", REFILL) is None:
             self.store_epoch = store_age.read_store_epoch(view, self.incarnation)
-        self.predates_access_keys = self.actor != "" and store_age.predates_access_keys(view)
         self.has_unnumbered_purges = self.actor != "" and store_age.has_unnumbered_purges(view)
         self.previous_boot = read_optional_fact(view, BOOT).decode()
         self.is_refilling = view.get("meta", REFILL) is not None

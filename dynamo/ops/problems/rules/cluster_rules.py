@@ -650,20 +650,6 @@ def _exposure_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
             "An unauthenticated peer can read, change and delete all files.",
             (_GIVE_SECRET,),
         )
-    if snapshot.open_to_clients:
-        yield Problem(
-            "open_to_clients",
-            "warn",
-            snapshot.name,
-            f"Anybody who reaches {snapshot.api} can use the store, because `access` is not set.",
-            "An unauthenticated client can read, change and delete all files.",
-            (
-                Remedy(
-                    "Give each client a key, and then set `access: keys`.", "dynamo key make NAME"
-                ),
-                Remedy("Or set `access: open` if only trusted clients can reach this address."),
-            ),
-        )
     yield from certificate_problems(snapshot)
     if snapshot.log_fault:
         yield Problem(

@@ -481,9 +481,6 @@ class HealthSnapshot:
 
     requires_keys: bool = False
 
-    open_to_clients: bool = False
-    """True if remote clients need no access key although `access` was not set explicitly."""
-
     certificates_end_s: Mapping[CertificateUse, float] = attrs.field(factory=dict)
     """Seconds for which each certificate of the node is still valid."""
 
@@ -505,6 +502,10 @@ class HealthSnapshot:
 
     def curl_command(self, path: str, options: str = "") -> str:
         """Return a curl command for a request to this node."""
+        if "POST" in options and not self.requires_keys:
+            options += " -H 'Dynamo-Manage: true'"
         if self.has_tls:
-            options += ' --cacert ca.pem -H "Authorization: Bearer $DYNAMO_ADMIN_TOKEN"'
+            options += " --cacert ca.pem"
+        if self.has_tls or self.requires_keys:
+            options += ' -H "Authorization: Bearer $DYNAMO_ADMIN_TOKEN"'
         return f"curl{options} http{'s' * self.has_tls}://{self.api}{path}"
