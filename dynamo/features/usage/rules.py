@@ -12,7 +12,11 @@ STEPS = 30
 WINDOW_S = STEP_S * STEPS
 
 LABELS_MAX = 1000
-"""The most keys, and the most buckets, that one process counts separately."""
+"""The most keys, and the most buckets, that have a series in the metrics of one process. A step
+keeps as many of its busiest labels whenever it has grown to twice that number."""
+
+BUSIEST_MAX = 50
+"""So many of a step's busiest labels get a series, even if quiet ones must make room."""
 
 # No key's id has a comma, and no bucket's name has a slash.
 ANONYMOUS = ",anonymous"
@@ -75,8 +79,9 @@ def fold_rows(rows: Mapping[str, Counts], limit: int, other: str) -> Rows:
 class UsageTable:
     """The counts of keys or of buckets: in total, and in each of the last `STEPS` time steps.
 
-    A label stays while it has counts in the window, so that a scrape sees its last value. After
-    that, it goes if its key or bucket is gone, or if the table is full.
+    The steps keep their busiest labels, whether or not these have a total. A total stays while it
+    has counts in the window, so that a scrape sees its last value, unless one of the busiest labels
+    needs its room. After that, it goes if its key or bucket is gone, or if the table is full.
     """
 
     other: str
@@ -98,7 +103,10 @@ class UsageTable:
         self.totals = {label: Counts() for label in (self.other, *self.fixed_labels)}
 
     def add(self, label: str, counts: Counts) -> None:
-        """Count in the current step."""
+        """Count in the current step, and in the totals."""
+        if len(self._steps[0]) >= 2 * LABELS_MAX:
+            self._steps[0] = fold_rows(self._steps[0], LABELS_MAX, self.other)
+        self._steps[0].setdefault(label, Counts()).add(counts)
         if label not in self.totals:
             if len(self.totals) <= LABELS_MAX + len(self.fixed_labels):
                 self.totals[label] = Counts()
@@ -109,10 +117,11 @@ class UsageTable:
                 label = self.other
         self._idle_labels.pop(label, None)
         self.totals[label].add(counts)
-        self._steps[0].setdefault(label, Counts()).add(counts)
 
     def advance(self, steps: int) -> None:
         """Begin a new step, `steps` after the current one."""
+        if not self._steps[0].keys() <= self.totals.keys():
+            self._admit_busiest()
         self._steps.extendleft({} for _ in range(min(steps, STEPS)))
         kept_labels = {self.other, *self.fixed_labels}.union(*self._steps)
         self._idle_labels = {}
@@ -121,6 +130,20 @@ class UsageTable:
                 self._idle_labels[label] = None
             else:
                 del self.totals[label]
+
+    def _admit_busiest(self) -> None:
+        """Let the current step's busiest labels replace the totals that have rested longest.
+
+        They begin at zero, because `other` has their earlier counts, and no total may fall.
+        """
+        busiest = select_busiest(self._steps[0], BUSIEST_MAX)
+        newcomers = [label for label in busiest if label not in self.totals]
+        replaceable = self.totals.keys() - {self.other, *self.fixed_labels, *busiest}
+        by_last_use = dict.fromkeys(chain(*self._steps, self.totals))
+        quiet_labels = (label for label in reversed(by_last_use) if label in replaceable)
+        for newcomer, quiet_label in zip(newcomers, quiet_labels, strict=False):
+            del self.totals[quiet_label]
+            self.totals[newcomer] = Counts()
 
     def read_window(self) -> Rows:
         return add_rows(self._steps)

@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from dynamo.features.usage import rules
 from dynamo.features.usage.rules import STEP_S, WINDOW_S, Counts
 from dynamo.http.admission_queue import AdmissionQueue
 from tests.features.access.policies import allow
@@ -77,6 +78,17 @@ def test_the_busy_key_comes_first_with_its_total_from_all_nodes() -> None:
     totals = read_totals(store)
     assert (totals["busy"], totals["calm"]) == (Counts(30, 0, 0, 300_000), Counts(1, 0, 0, 10_000))
     assert read_totals(store, "bucket")["box"] == read_rows(store, "bucket")["box"]
+
+
+def test_the_busy_bucket_comes_first_after_an_inventory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rules, "LABELS_MAX", 5)
+    store = Store(1)
+    for number in range(5):
+        assert store.call(ROOT, f"PUT /quiet{number}").status == 200
+    assert store.call(ROOT, "PUT /busy").status == 200
+    store.send_together(*[request(ROOT, "HEAD /busy")] * 50)
+    first = read_usage(store)["buckets"][0]
+    assert (first["bucket"], first["requests"]) == ("busy", 51)
 
 
 def test_a_node_that_does_not_answer_is_named() -> None:
