@@ -265,6 +265,8 @@ class OwnershipTransfer(Task):
         return self.puller.active_pull_progress(now) if self._requirements.pairs else []
 
     def _restart_transfer(self, layout: Layout, reason: str) -> None:
+        if layout != self._layout:
+            self.puller.state.begin_transfer()
         self._layout = layout
         self._has_stale_member = False
         self._requirements = NO_PULLS

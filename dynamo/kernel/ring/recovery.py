@@ -110,7 +110,7 @@ class Progress(msgspec.Struct, frozen=True):
     partitions_done: int
     partitions_left: int
     bytes: int
-    """Bytes received since the node started."""
+    """Bytes received for this recovery or ring change, since the node started."""
 
     bytes_per_second: float
     seconds_left: float | None
@@ -130,7 +130,8 @@ class PartitionPullTracker:
         self._partitions = 0
         self._samples: deque[tuple[float, int]] = deque(maxlen=RATE_SAMPLES + 1)
         self.bytes = 0
-        """Bytes received so far."""
+        """Bytes received since the node started. `progress` has those of the current transfer."""
+        self._earlier_bytes = 0
         self.keys = 0
         """Keys received so far."""
         self.seconds_left: Callable[[], float | None] = lambda: None
@@ -152,9 +153,16 @@ class PartitionPullTracker:
         self._partitions = len(partitions)
 
     def restart_from_scratch(self) -> None:
-        """Mark all pairs as incomplete."""
+        """Mark all pairs as incomplete. If all were complete, a new transfer begins."""
+        if self.is_done:
+            self.begin_transfer()
         self._complete.clear()
         self._incomplete = None
+
+    def begin_transfer(self) -> None:
+        """Leave the bytes so far, and their rate, out of `progress`."""
+        self._earlier_bytes = self.bytes
+        self._samples.clear()
 
     def mark_complete(self, pair: Pair) -> None:
         """Record that the partition has been pulled completely from the pair's peer."""
@@ -229,6 +237,7 @@ class PartitionPullTracker:
             rate = round((self.bytes - sampled_bytes) / max(now - sampled_at, 0.001), 1)
         partitions_done = self.complete_partitions
         remaining_s = self.seconds_left()
+        size = self.bytes - self._earlier_bytes
         return Progress(
-            partitions_done, self.partitions_left, self.bytes, rate, remaining_s, self.waits_for
+            partitions_done, self.partitions_left, size, rate, remaining_s, self.waits_for
         )

@@ -76,6 +76,25 @@ def test_a_member_that_gains_partitions_copies_their_keys() -> None:
     assert cluster.nodes["n1"].transfer.puller.state.keys
 
 
+def test_a_change_does_not_report_the_bytes_of_an_unfinished_one_before_it() -> None:
+    cluster = cluster_of(3, 5)
+    fill(cluster)
+    count(cluster)
+    task = cluster.nodes["n4"].transfer
+    state = task.puller.state
+    cluster.change("n1", "n2", "n3", "n4")
+    for _ in range(2):
+        cluster.run(task.step())
+    earlier_bytes = state.bytes
+    assert earlier_bytes
+    assert not state.is_done
+    cluster.change("n1", "n2", "n3", "n4", "n5")
+    transfer(cluster)
+    progress = task.copy_progress(0.0)
+    assert progress is not None
+    assert 0 < progress.bytes == state.bytes - earlier_bytes
+
+
 def test_a_new_owner_names_the_present_ones_if_others_read_by_the_new_ring_too_early() -> None:
     """They do so if the reads switched while the new owner was down. The answers of a member that
     owned the key before count alone."""

@@ -69,3 +69,21 @@ def test_rates_cover_the_last_seconds() -> None:
     state.seconds_left = lambda: 85.0
     assert state.progress(40.0).seconds_left == 85.0
     assert state.completed_tenths() == 2
+
+
+def test_a_second_recovery_reports_only_its_own_bytes_and_rate() -> None:
+    state = PartitionPullTracker("n1")
+    state.expect([(0, "n2", 3)])
+    state.sample(0.0)
+    state.bytes += 5000
+    state.restart_from_scratch()
+    assert state.progress(1.0).bytes == 5000, "an unfinished recovery only starts over"
+    state.expect([(0, "n2", 3)])
+    state.mark_complete((0, "n2", 3))
+    state.restart_from_scratch()
+    state.expect([(0, "n2", 3)])
+    state.sample(100.0)
+    state.bytes += 20
+    progress = state.progress(102.0)
+    assert (progress.bytes, progress.bytes_per_second) == (20, 10.0)
+    assert state.bytes == 5020, "a metric must not fall"
