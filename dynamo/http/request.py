@@ -70,6 +70,12 @@ class AuditNote(msgspec.Struct, frozen=True):
     version_id: str = ""
     """The affected object version."""
 
+    @classmethod
+    def for_target(cls, target: str, **options: bool) -> AuditNote:
+        """Name a target that only the body has, with the options that are set: `n3 (force)`."""
+        names = ", ".join(name for name, is_set in options.items() if is_set)
+        return cls(target=f"{target} ({names})" if names else target)
+
 
 class DeletionAudit(msgspec.Struct):
     """A context manager that records the outcome of one file deletion for the audit log."""

@@ -23,7 +23,7 @@ from dynamo.features.aside.restore import (
 )
 from dynamo.features.aside.service import unexportable_reason
 from dynamo.http.errors import HttpResponse, json_response
-from dynamo.http.request import Request
+from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.assembly.kernel import Kernel
@@ -198,6 +198,7 @@ class AsideApi:
         file_ids = list(map(_parse_id, body.ids))
         self.kernel.coordinator.replicas.require_joined()
         member = self._require_member(body.member)
+        request.audit_note = AuditNote(target=member)
         return json_response(_AsideRestoredJson(await self._restorer.restore(member, file_ids)))
 
     @app.route("/v1/aside/discard", methods=["POST"])
@@ -212,6 +213,7 @@ class AsideApi:
         """Permanently delete the set-aside files of a member."""
         read_query(request, NO_PARAMETERS)
         body = await read_json(request, _DiscardJson)
+        request.audit_note = AuditNote(target=body.member or self.kernel.cluster.view.name)
         reply = await self._call_member(body.member, AsideDiscard(body.stamp))
         if reply.has_changed:
             raise OperationRefused(*_CHANGED)

@@ -7,7 +7,7 @@ from dynamo.errors import OperationRefused
 from dynamo.features.disks.salvage import DiskSalvager, SalvageProgress, SalvageRequest
 from dynamo.features.disks.service import DiskChange, DiskPlan, DiskService
 from dynamo.http.errors import HttpResponse, json_response
-from dynamo.http.request import Request
+from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.client_disconnects import require_client
@@ -44,6 +44,14 @@ class DisksApi:
     async def change_disks(self, request: Request) -> HttpResponse:
         """Add, replace or remove a disk of this node. `/v1/cluster` shows the progress."""
         change = await read_json(request, DiskChange)
+        paths = {"add": change.add, "remove": change.remove}
+        steps = ", ".join(f"{verb} {path}" for verb, path in paths.items() if path)
+        request.audit_note = AuditNote.for_target(
+            f"{steps} on {change.node}",
+            force=change.force,
+            accept_loss=change.accept_loss,
+            dry_run=change.dry_run,
+        )
         require_client(request.check_client_left)
         plan = await self.service.change(change)
         if not (change.dry_run or plan.restarts):
@@ -69,4 +77,6 @@ class DisksApi:
                 )
             await request.send(msgspec.json.encode(progress) + b"\n")
 
-        await self.salvage.run(await read_json(request, SalvageRequest), report)
+        body = await read_json(request, SalvageRequest)
+        request.audit_note = AuditNote(target=f"from {body.folder} on {body.node}")
+        await self.salvage.run(body, report)

@@ -8,7 +8,7 @@ from dynamo.features.merge_conflicts.consent import MergeConsentService, MergePr
 from dynamo.features.merge_conflicts.rules import Choice
 from dynamo.features.merge_conflicts.service import MergeConflictService, NoMergeConflict
 from dynamo.http.errors import HttpResponse, json_response
-from dynamo.http.request import Request
+from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -86,6 +86,7 @@ class MergeConflictsApi:
         """Merge a store that collides with this one. This cannot be undone."""
         read_query(request, NO_PARAMETERS)
         consent = await read_json(request, _Consent)
+        request.audit_note = AuditNote(target=f"keep {consent.keep}")
         return json_response(await self.consent.consent(consent.keep, consent.address), 202)
 
     @app.route("/v1/merge-conflicts/<bucket>", methods=["GET"])

@@ -9,7 +9,7 @@ from dynamo.features.rebuild.entries import store_pause, store_withdrawals
 from dynamo.features.rebuild.rules.downtime import PAUSE_MAX_S, Pause
 from dynamo.features.rebuild.rules.withdrawal import WithdrawalHistory
 from dynamo.http.errors import HttpResponse, json_response
-from dynamo.http.request import Request
+from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -42,6 +42,7 @@ class RebuildApi:
         """Suspend or resume automatic rebuilds. One that has begun continues."""
         read_query(request, NO_PARAMETERS)
         seconds = (await read_json(request, _PauseRequest)).seconds
+        request.audit_note = AuditNote(target=f"pause for {seconds} s" if seconds else "resume")
         until_ms = self.coordinator.wall_ms() + 1000 * seconds if seconds else 0
         await store_pause(self.coordinator, Pause(until_ms, seconds))
         if not seconds:

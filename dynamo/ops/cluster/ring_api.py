@@ -24,7 +24,7 @@ from dynamo.errors import (
     marking_rejections,
 )
 from dynamo.http.errors import HttpResponse, json_response
-from dynamo.http.request import Request
+from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.client_disconnects import require_client
@@ -346,6 +346,7 @@ class RingApi:
         if body.cancel and body.force:
             raise BadRequest("bad_body", "Specify either cancel or force, not both.")
         name = host_of(self.view.name)
+        request.audit_note = AuditNote.for_target(name, cancel=body.cancel, force=body.force)
         _require_not_evicted(self.view.layout, name)
         await self._require_votes("cancel" if body.cancel else "leave", [name], body.force)
         ring_changes = self._ring_changes_if_connected(request)
@@ -368,6 +369,9 @@ class RingApi:
         """Start removing dead nodes from the ring."""
         body = await read_json(request, _RemoveJson)
         hosts = body.list_hosts()
+        request.audit_note = AuditNote.for_target(
+            ", ".join(hosts), force=body.force, accept_loss=body.accept_loss
+        )
         names = format_names(hosts)
         its, it, leaves = ("its", "it", "leaves") if len(hosts) == 1 else ("their", "them", "leave")
         if not body.accept_loss and (loss := await self._describe_loss(hosts)):

@@ -252,5 +252,28 @@ def test_the_removal_of_a_node_is_recorded() -> None:
     store.cluster.pass_time(30)
     answer = store.ask("POST", "/v1/cluster/remove", b'{"name": "n4"}', AS_ADMIN, port=API_PORT)
     assert answer.status == 202, answer
-    last = store.told("", "key", "action", "kind", "outcome")[-1]
-    assert last == ("admin", "POST /v1/cluster/remove", "change", "done")
+    last = store.told("", "key", "action", "target", "kind", "outcome")[-1]
+    assert last == ("admin", "POST /v1/cluster/remove", "n4", "change", "done")
+
+
+def test_entries_name_the_node_and_tell_a_change_from_its_cancellation() -> None:
+    store = Audited(2)
+    requests = (
+        ("POST /v1/cluster/leave", {"force": True}, "n1 (force)"),
+        ("POST /v1/cluster/leave", {"cancel": True}, "n1 (cancel)"),
+        (
+            "POST /v1/cluster/remove",
+            {"names": ["n8", "n9"], "accept_loss": True},
+            "n8, n9 (accept_loss)",
+        ),
+        ("PUT /v1/rebuild/pause", {"seconds": 60}, "pause for 60 s"),
+        ("PUT /v1/rebuild/pause", {"seconds": 0}, "resume"),
+        ("POST /v1/disks", {"node": "n1", "remove": "/mnt/b"}, "remove /mnt/b on n1"),
+        ("POST /v1/aside/discard", {"stamp": "0", "member": "n2"}, "n2"),
+        ("POST /v1/cluster/merge", {"keep": "n2"}, "keep n2"),
+    )
+    for line, body, target in requests:
+        method, path = line.split()
+        store.ask(method, path, json.dumps(body).encode(), AS_ADMIN, port=API_PORT)
+        (entry,) = store.search("limit=1")["entries"]
+        assert (entry["action"], entry["target_text"]) == (line, f"{path}: {target}")
