@@ -180,6 +180,9 @@ class AuditApi:
         cursor = _read_cursor(params.get("start_after"))
         query = _read_search(params, cursor[0], coordinator.wall_ms() / 1000)
         query = msgspec.structs.replace(query, least=max(query.least, first_number))
+        if issuer := params.get("issuer"):
+            url = self.find_issuer_url(issuer)
+            query = msgspec.structs.replace(query, issuer=issuer, issuer_url=url)
         # Request one extra, because a member's first entry may repeat the previous page.
         member_limit = max(min(limit, ENTRIES_MAX // estimate_reply_count(coordinator.view)), 1) + 1
         replies, silent_nodes = await query_all_members(
@@ -191,9 +194,7 @@ class AuditApi:
         silent_nodes = [member for member in silent_nodes if host_of(member.node) not in replies]
         member_entries = {name: reply.entries for name, reply in replies.items()}
         entries, next_cursor = merge_entries(member_entries, member_limit, cursor, limit)
-        if issuer := params.get("issuer"):
-            url = self.find_issuer_url(issuer)
-            entries = [entry for entry in entries if entry.has_issuer(issuer, url)]
+        entries = list(filter(query.matches_issuer, entries))  # Older members return all issuers.
         evictions = [
             _DroppedJson(name, kind, timestamp(number // 1000))
             for name, reply in sorted(replies.items())

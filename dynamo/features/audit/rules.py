@@ -167,6 +167,12 @@ class AuditQuery(msgspec.Struct, frozen=True):
     most: int = NUMBER_MAX
     """The inclusive range of sequence numbers."""
 
+    issuer: str = ""
+    """The name or the URL of an issuer. Older members ignore it."""
+
+    issuer_url: str | None = None
+    """The URL of the issuer, if `issuer` is the name of a registered one."""
+
     @property
     def shares(self) -> set[Kind]:
         """The values of `AuditEntry.share` that a matching entry can have."""
@@ -175,7 +181,12 @@ class AuditQuery(msgspec.Struct, frozen=True):
     def matches(self, entry: AuditEntry) -> bool:
         if entry.kind not in self.kinds or not self.least <= entry.number <= self.most:
             return False
-        return self._matches_client(entry) and self._matches_file(entry)
+        return (
+            self.matches_issuer(entry) and self._matches_client(entry) and self._matches_file(entry)
+        )
+
+    def matches_issuer(self, entry: AuditEntry) -> bool:
+        return not self.issuer or entry.has_issuer(self.issuer, self.issuer_url)
 
     def prefilters(self) -> list[list[bytes]]:
         """Return substrings for prefiltering: a matching line contains one from each list."""
@@ -185,6 +196,8 @@ class AuditQuery(msgspec.Struct, frozen=True):
         if is_printed_client(self.key):
             spellings.append(_json_string(self.key.partition(" ")[0].rstrip("…."))[:-1])
         filters = [spellings] if self.key else []
+        if self.issuer:
+            filters.append([_json_string(text) for text in (self.issuer, self.issuer_url) if text])
         if self.file:
             starts = self._literal_path, format_move_path(self._literal_path)
             filters.append([*(_json_string(s)[:-1] for s in starts), _json_string(self._bucket)])

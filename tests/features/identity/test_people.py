@@ -9,9 +9,11 @@ from urllib.parse import quote
 
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
 from dynamo.cli.root import root
 from dynamo.features.access.enforced_access import EnforcedRequestAccess
+from dynamo.features.audit.messages import AuditSearch
 from dynamo.features.audit.rules import AuditEntry, AuditQuery
 from dynamo.features.identity import logouts
 from dynamo.features.identity.sessions import VerifiedLogin
@@ -355,6 +357,27 @@ def test_the_audit_log_finds_people_by_issuer_and_subject(store):
     fields = dict.fromkeys(("key", "address", "action", "target", "outcome", "status"), "")
     fields["kind"] = "delete"
     assert AuditQuery(key="ann").matches(AuditEntry(**fields, subject="olga (ann)", issuer=URL))
+
+
+def test_the_first_page_of_the_audit_log_has_an_issuers_entry_behind_many_others(store):
+    store.call(store.start_session(), "DELETE /box/open")
+    for number in range(10):
+        store.call(ROOT, f"DELETE /box/other{number}")
+    for issuer in ("idp", URL):
+        answer = store.call(ADMIN, f"GET /v1/audit?only=deletes&issuer={issuer}&limit=1")
+        page = json.loads(answer.body)
+        assert ([each["file"] for each in page["entries"]], page["next"]) == (["box/open"], None)
+
+
+def test_the_audit_log_filters_the_entries_of_a_member_that_ignores_the_issuer(store, monkeypatch):
+    def search_all_issuers(query, limit):
+        return AuditSearch(replace(query, issuer="", issuer_url=None), limit)
+
+    monkeypatch.setattr("dynamo.features.audit.api.AuditSearch", search_all_issuers)
+    store.call(store.start_session(), "DELETE /box/open")
+    store.call(ROOT, "DELETE /box/other")
+    page = json.loads(store.call(ADMIN, "GET /v1/audit?only=deletes&issuer=idp").body)
+    assert [each["file"] for each in page["entries"]] == ["box/open"]
 
 
 def test_the_audit_log_has_the_old_and_new_settings_of_an_issuer(store):
