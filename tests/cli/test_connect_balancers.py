@@ -26,6 +26,13 @@ def test_the_files_in_conf_are_the_output_for_the_nodes_of_the_readme(store, fil
     assert result.stdout == (CONF / file).read_text()
 
 
+def test_haproxy_offers_no_http_2_on_a_tls_port():
+    """Since 2.8 it does by default."""
+    lines = (CONF / "haproxy/haproxy.cfg").read_text().splitlines()
+    tls_ports = [line for line in lines if " bind " in line and " ssl " in line]
+    assert [line.endswith(" alpn http/1.1") for line in tls_ports] == [True, True]
+
+
 @pytest.mark.parametrize("program", ["nginx", "haproxy"])
 def test_a_cluster_without_s3_gets_no_s3_port(store, program):
     printed = run_command("connect", program, url=store.url).stdout

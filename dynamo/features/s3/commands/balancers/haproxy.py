@@ -273,7 +273,7 @@ _REST = """
 frontend dynamo
     # Before you listen on a public address, set `access: keys` on the nodes, and enable TLS.
     bind 127.0.0.1:8080
-    # bind :443 ssl crt /etc/dynamo/balancer.pem
+    # bind :443 ssl crt /etc/dynamo/balancer.pem alpn http/1.1
     acl is_exempt path_reg '^/($|healthz$|readyz$|metrics$|status/?$|v1$|v1/(?!buckets|links))'
     acl is_exempt path_reg '^/v1/buckets/[^/]+/changes/?$'
 %(frontend)s
@@ -316,7 +316,7 @@ backend nodes_once
 _S3 = """
 frontend dynamo_s3
     bind 127.0.0.1:9080
-    # bind :9443 ssl crt /etc/dynamo/balancer.pem
+    # bind :9443 ssl crt /etc/dynamo/balancer.pem alpn http/1.1
 
     # S3 clients cannot read HAProxy's own error pages.
 %(errors)s
