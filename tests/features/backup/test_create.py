@@ -325,6 +325,15 @@ def test_full_disk_aborts_the_run_without_damaging_snapshots(old, monkeypatch):
 
 
 @pytest.mark.long
+def test_the_refusal_of_a_passphrase_in_latin_1_says_how_to_read_it(old, monkeypatch):
+    monkeypatch.setenv("DYNAMO_BACKUP_PASSPHRASE", "Sesam, öffne dich")
+    old.run("make dir")
+    monkeypatch.setenv("DYNAMO_BACKUP_PASSPHRASE", "Sesam, \udcf6ffne dich")
+    assert "PYTHONUTF8=0" in old.run("ls dir", 4).stderr
+    monkeypatch.setenv("DYNAMO_BACKUP_PASSPHRASE", "Gerste, öffne dich")
+    assert "PYTHONUTF8" not in old.run("ls dir", 4).stderr
+
+
 def test_usage_errors_change_nothing(old, monkeypatch):
     old.run("make dir")
     with open_to_write(Path("dir"), passphrase):

@@ -1,7 +1,9 @@
 """A restore reaches the saved mirrors and webhooks, or opens files, only if it is told to."""
 
 import pytest
+from click.testing import CliRunner
 
+from dynamo.cli.root import root
 from dynamo.client.failure import EXIT_USAGE, Failure
 from tests.features.backup.conftest import Operator
 from tests.support.receiver import URL, Receiver, notification, rule
@@ -27,6 +29,11 @@ def refuse(operator: Operator, words: str) -> str:
     return message
 
 
+def run_command(operator: Operator, words: str) -> None:
+    result = CliRunner().invoke(root, words.split(), obj=operator, catch_exceptions=False)
+    assert result.exit_code == 0, result.output
+
+
 @pytest.mark.parametrize("words", ["", "--yes", f"{BUCKET}/s", f"{BUCKET} --as {BUCKET}"])
 def test_a_mirror_needs_a_choice(far, new, words):
     message = refuse(new, f"restore dir {words}")
@@ -41,7 +48,9 @@ def test_a_webhook_needs_a_choice(old, new):
     assert "add --passive" in refuse(new, "restore dir --yes")
     assert "exclude each other" in refuse(new, "restore dir --passive --active")
     new.run("restore dir --active")
-    assert "already active" in refuse(new, "restore dir --passive")
+    assert "`dynamo webhook rm BUCKET`" in refuse(new, "restore dir --passive")
+    run_command(new, f"webhook rm {BUCKET} --yes")
+    new.run("restore dir --passive")
 
 
 def test_a_restore_that_starts_no_mirror_needs_no_choice(old, far, new):
@@ -68,8 +77,18 @@ def test_a_resumed_or_repeated_restore_needs_the_choice_again(far, new):
 
 def test_passive_does_not_pretend_to_stop_a_running_mirror(far, new):
     assert "mirrors are now active" in new.run("restore dir --active").stderr
-    assert "already active" in refuse(new, "restore dir --passive")
+    message = refuse(new, "restore dir --passive")
+    assert "already active" in message
     new.run("restore dir --active")
+    assert "`dynamo mirror rm BUCKET`" in message
+    run_command(new, f"mirror rm {BUCKET}")
+    new.run("restore dir --passive")
+
+
+def test_the_admin_token_alone_resumes_a_restored_mirror(far, new):
+    """The guide to recovery leaves no key in the login."""
+    new.run("restore dir --active")
+    run_command(new, f"mirror resume {BUCKET} --fetch --yes")
 
 
 @pytest.mark.parametrize("words", ["restore dir", f"restore dir {BUCKET} --as copy"])

@@ -10,9 +10,7 @@ import click
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.features.backup.engine.progress import warn
 from dynamo.features.backup.engine.prune import describe_missing_snapshots
-from dynamo.features.backup.engine.repository import (
-    BackupRepository,
-)
+from dynamo.features.backup.engine.repository import NOT_UTF8_MESSAGE, BackupRepository
 
 PASSPHRASE_CHARS_MIN = 10
 DISTINCT_CHARS_MIN = 5
@@ -60,7 +58,12 @@ def _prompt_passphrase(is_new: bool) -> str:
     if not sys.stdin.isatty():
         raise Failure(f"A backup needs a passphrase. Set {PASSPHRASE_VARIABLE}.", EXIT_USAGE)
     prompt = "Passphrase for the new backup" if is_new else "Passphrase"
-    passphrase = str(click.prompt(prompt, hide_input=True, confirmation_prompt=is_new, err=True))
+    try:
+        passphrase: str = click.prompt(
+            prompt, hide_input=True, confirmation_prompt=is_new, err=True
+        )
+    except UnicodeDecodeError:
+        raise Failure(NOT_UTF8_MESSAGE, EXIT_USAGE) from None
     if is_new and _is_weak(passphrase):
         raise Failure(
             "This passphrase is too weak. It protects all files and access keys, and cannot be "

@@ -119,8 +119,10 @@ def _require_mode(run: RestoreRun) -> None:
     if options.is_passive and (names := run.list_activated_copies()):
         problem = (
             f"The saved mirrors or webhooks of {render_names(names)} are already active in this "
-            "cluster, and --passive cannot stop them. For a test, restore into an empty cluster. "
-            "If this cluster replaces the saved one, use --active instead."
+            "cluster, and --passive cannot stop them. To keep it as a standby, remove them from "
+            "this cluster with `dynamo webhook rm BUCKET` or `dynamo mirror rm BUCKET`, and repeat "
+            "the restore. For a test, restore into an empty cluster. If this cluster replaces the "
+            "saved one, use --active instead."
         )
     elif not options.is_passive and (names := run.list_sending_buckets()):
         problem = (

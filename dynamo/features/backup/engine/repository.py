@@ -56,6 +56,11 @@ _IGNORED_ENTRIES = {
 }
 """Directory entries that are ignored when checking that a new backup directory is empty."""
 
+NOT_UTF8_MESSAGE = (
+    "The passphrase is not valid UTF-8. If your locale has another encoding, such as Latin-1, run "
+    "the command with PYTHONUTF8=0."
+)
+
 PassphraseReader = Callable[[bool], str]
 """Returns the passphrase. Its argument is True for a new backup."""
 
@@ -392,9 +397,13 @@ def _unlock(path: Path, read_passphrase: PassphraseReader) -> cipher.BackupCiphe
     header = next(iter(_read_headers(path).values()), None)
     if header is None:
         raise _missing_header_error(path)
-    backup_cipher = cipher.unlock(header, read_passphrase(False), secrets.token_bytes)
+    passphrase = read_passphrase(False)
+    backup_cipher = cipher.unlock(header, passphrase, secrets.token_bytes)
     if backup_cipher is None:
-        raise Failure(f"This is not the passphrase of the backup in {path}.", EXIT_DENIED)
+        message = f"This is not the passphrase of the backup in {path}."
+        if any("\udc80" <= char <= "\udcff" for char in passphrase):
+            message += f" {NOT_UTF8_MESSAGE}"
+        raise Failure(message, EXIT_DENIED)
     return backup_cipher
 
 
