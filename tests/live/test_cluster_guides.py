@@ -177,6 +177,7 @@ def restore_cluster(network: Network, sections: Sections) -> None:
     n1 = add_machine(network, "n1", "192.0.2.1")
     n1.run(f"cp -a {quote(str(backup))} /mnt && echo {PASSPHRASE} > ~/.backup-passphrase")
     network.follow(sections["Everything is gone"])
+    n1.run("dynamo bucket ls && dynamo mirror ls")  # A revoked key in the login would fail these.
 
 
 USUAL_LOSSES = (replace_machine, change_address)
