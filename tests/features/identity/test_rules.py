@@ -124,11 +124,15 @@ def test_only_a_key_with_the_tokens_id_and_algorithm_verifies_it():
 
 
 @pytest.mark.parametrize("name", ["EdDSA", "Ed25519"])
-def test_ed25519_has_two_names(name):
+@pytest.mark.parametrize("is_known", [False, True])
+def test_ed25519_has_two_names_whether_or_not_pyjwt_knows_both(name, is_known, monkeypatch):
     private = ed25519.Ed25519PrivateKey.from_private_bytes(KEY)
     algorithm = jwt.get_algorithm_by_name("EdDSA")
+    known = jwt.algorithms.get_default_algorithms() | {"Ed25519": algorithm}
+    monkeypatch.setattr("jwt.api_jws.get_default_algorithms", known.copy)
     signer = jwt.PyJWS()
-    signer.register_algorithm("Ed25519", algorithm)
+    if not is_known:
+        del known["Ed25519"]
     key = jwt.Key.load(private, name, jws=signer)
     token = parse_token(signer.encode(json.dumps(TOKEN).encode(), key))
     public = algorithm.to_jwk(private.public_key(), as_dict=True)

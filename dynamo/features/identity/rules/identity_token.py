@@ -89,7 +89,8 @@ class IdentityToken:
     def is_signed_by(self, keys: Iterable[SigningKey]) -> bool:
         jwt = _import_jwt()
         verifier = jwt.PyJWS(options={"enforce_minimum_key_length": True})
-        verifier.register_algorithm("Ed25519", jwt.get_algorithm_by_name("EdDSA"))
+        if "Ed25519" not in verifier.get_algorithms():
+            verifier.register_algorithm("Ed25519", jwt.get_algorithm_by_name("EdDSA"))
         algorithm = _normalize_algorithm(self.algorithm)
         for key in self.select_keys(keys):
             with suppress(jwt.PyJWTError):
@@ -169,7 +170,7 @@ def have_common_key(first_keys: Iterable[SigningKey], second_keys: Iterable[Sign
 
 
 def _normalize_algorithm(algorithm: str) -> str:
-    """PyJWT knows Ed25519 (RFC 9864) only by its older name."""
+    """PyJWT may know Ed25519 (RFC 9864) only by its older name."""
     return "EdDSA" if algorithm == "Ed25519" else algorithm
 
 
