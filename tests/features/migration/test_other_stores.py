@@ -8,6 +8,7 @@ from dynamo.features.s3_client.header_encoding import decode_metadata, encode_as
 from tests.features.migration.fake_minio import LOCK, OWNER, VERSIONING, Reply, error, xml
 
 TEMPORARY = 75
+LIST_BUCKETS = "GET /?max-buckets=10000"
 
 RETENTION = {
     "x_amz_object_lock_mode": "GOVERNANCE",
@@ -172,7 +173,7 @@ def test_an_archived_file_is_named_and_keeps_no_deleted_file_alive(cloud):
 def test_a_key_for_one_bucket_copies_it_if_it_is_named(cloud):
     cloud.minio.put("box/a", b"1")
     cloud.minio.put("box/b", b"1")
-    refuse(cloud, 403, "AccessDenied", "GET /$")
+    refuse(cloud, 403, "AccessDenied", f"{LIST_BUCKETS}$")
     assert "name the buckets after the URL" in cloud.run(status=4)
     assert "no bucket typo" in cloud.run("typo", status=3)
     cloud.run("box")
@@ -203,7 +204,7 @@ def test_minio_is_recognized_although_it_does_not_list_its_buckets(plain):
     )
 
     def alter(line, reply):
-        if line == "GET /":
+        if line == LIST_BUCKETS:
             return error(403, "AccessDenied")
         return xml(listing) if "fetch-owner" in line else None
 
@@ -216,13 +217,28 @@ def test_every_page_of_the_buckets_is_read(cloud, tag):
     cloud.minio.add_bucket("second")
 
     def split(line, reply):
-        if line != "GET /":
+        if line != LIST_BUCKETS:
             return None
         bucket = "<Buckets><Bucket><Name>box</Name></Bucket></Buckets>"
         return xml(f"<ListAllMyBucketsResult>{bucket}<{tag}>2</{tag}></ListAllMyBucketsResult>")
 
     cloud.minio.alter = split
     assert [bucket["name"] for bucket in cloud.report()["buckets"]] == ["box", "second"]
+    pages = {line for line in cloud.minio.requests if line.startswith("GET /?")}
+    assert pages == {LIST_BUCKETS, "GET /?continuation-token=2&max-buckets=10000"}
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "fragment"),
+    [
+        (400, "InvalidRequest", "GET /$"),
+        (400, "InvalidArgument", "max-buckets"),
+        (501, "NotImplemented", "max-buckets"),
+    ],
+)
+def test_a_store_may_demand_or_refuse_a_limit_on_the_buckets(cloud, status, code, fragment):
+    refuse(cloud, status, code, fragment)
+    assert [bucket["name"] for bucket in cloud.report()["buckets"]] == ["box"]
 
 
 @pytest.mark.parametrize(
@@ -327,7 +343,7 @@ def test_a_missing_file_is_no_loss_while_its_listing_fails(cloud):
 
 
 def test_an_unavailable_source_is_not_blamed_on_the_key(cloud):
-    refuse(cloud, 503, "SlowDown", "GET /$")
+    refuse(cloud, 503, "SlowDown", f"{LIST_BUCKETS}$")
     assert "AWS_ACCESS_KEY_ID" not in cloud.run(status=75)
 
 

@@ -23,6 +23,7 @@ from dynamo.text.xml_tree import parse_xml_tree
 ADMIN_PATH = "/minio/admin/v3/"
 
 UPLOADS_NAMED_MAX = 3
+BUCKET_PAGE_SIZE = 10_000
 BUCKET_PAGES_MAX = 1000
 
 _MINIO_OWNER = "02d6176db174dc93cb1b899f7c6078f08654445fe8cf1b6ce98d8855f66bdbf4"
@@ -222,7 +223,13 @@ def _list_own_buckets(client: SourceClient) -> Iterator[tuple[str, int]]:
 
 
 def _read_bucket_page(client: SourceClient, query: Mapping[str, str]) -> Element:
-    root = client.get_xml("/", query)
+    """AWS demands `max-buckets` if an account may have over 10,000. Other stores may refuse it."""
+    try:
+        root = client.get_xml("/", {**query, "max-buckets": str(BUCKET_PAGE_SIZE)})
+    except SourceError as error:
+        if error.status not in (400, 501):
+            raise
+        root = client.get_xml("/", query)
     if root.tag != "ListAllMyBucketsResult":
         raise SourceError(f"{client.url.origin} is not the S3 port of a store.", 200)
     return root
