@@ -3,17 +3,18 @@
 import os
 import socket
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from random import Random
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred
+from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.testing import MemoryReactorClock
 
 from dynamo.features.multicore.forwarding import connection as links
-from dynamo.features.multicore.forwarding.client_socket import TIMEOUT_S
+from dynamo.features.multicore.forwarding.client_socket import TIMEOUT_S, ClientSocket
 from dynamo.features.multicore.forwarding.receiver import ForwardedChannel
 from dynamo.runtime.memory_budget import MemoryBudget
 
@@ -136,3 +137,36 @@ def test_expedited_responses_are_sent_early_and_in_order(ends: Any, size: int) -
         owner.doWrite()
         other.doRead()
     assert (got, budget.used) == (answers, 0)
+
+
+def test_a_socket_ignores_the_event_of_a_connection_whose_descriptor_it_has_got() -> None:
+    """Two connections are readable. The first one's handler closes the other, and gets a socket."""
+    reactor: Any = EPollReactor()
+    outcomes: list[bool] = []
+    with ExitStack() as cleanup:
+        cleanup.callback(reactor.waker.connectionLost, None)
+        pairs = [list(map(cleanup.enter_context, socket.socketpair())) for _ in range(3)]
+        (client, _), *connections = pairs
+
+        class Reader:
+            def __init__(self, sock: socket.socket) -> None:
+                self.fileno = sock.fileno
+
+            def logPrefix(self) -> str:
+                return "reader"
+
+            def doRead(self) -> None:
+                (other,) = (reader for reader in readers if reader is not self)
+                reactor.removeReader(self)
+                reactor.removeReader(other)
+                handle = os.dup2(client.fileno(), other.fileno())
+                ClientSocket(handle, reactor).wait_until_writable(outcomes.append)
+
+        readers = [Reader(near) for near, _ in connections]
+        for reader, (_, far) in zip(readers, connections, strict=True):
+            far.send(b"x")
+            reactor.addReader(reader)
+        reactor.doIteration(0)
+        assert outcomes == []
+        reactor.doIteration(0)
+        assert outcomes == [True]

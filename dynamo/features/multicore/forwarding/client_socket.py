@@ -5,7 +5,7 @@ import select
 import socket
 from collections.abc import Callable
 
-from twisted.internet.interfaces import IDelayedCall, IWriteDescriptor
+from twisted.internet.interfaces import IDelayedCall, IReadWriteDescriptor
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -16,7 +16,7 @@ TIMEOUT_S = 0.1
 """How long the send buffer may stay full before a client counts as slow."""
 
 
-@implementer(IWriteDescriptor)
+@implementer(IReadWriteDescriptor)
 class ClientSocket:
     """Wraps a non-blocking socket descriptor. The caller must `close` it."""
 
@@ -74,6 +74,13 @@ class ClientSocket:
             callback = self._waiter[0]
             self._stop_waiting()
             callback(is_writable)
+
+    def doRead(self) -> None:
+        """Ignore an event of the connection that had this descriptor's number before.
+
+        The reactor polls all events at once, and then looks up each by its number. In between, that
+        connection may have closed.
+        """
 
     def doWrite(self) -> None:
         self._end_wait(not self._is_broken)
