@@ -298,6 +298,9 @@ def invalid_value_error(key: str, value: object) -> ConfigError:
         return ConfigError(key, f"{label} is not text; put it in quotes")
     if isinstance(value, str) and has_unexpanded_variable(value):
         return ConfigError(key, f"{label} {UNEXPANDED_VARIABLE}")
+    is_padded = isinstance(value, str) and value != value.strip()
+    if is_padded and key.endswith(_NAME_KEYS) and rule.accepts(str(value).strip()):
+        return ConfigError(key, f"{label} begins or ends with white space; remove it")
     if key == "advertise.names" and isinstance(value, list | tuple):
         invalid_names = (
             name for name in value if not (isinstance(name, str) and rule.accepts([name]))

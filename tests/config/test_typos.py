@@ -139,6 +139,13 @@ def test_a_new_node_refuses_a_comment_in_a_variable(tmp_path, variable):
         read_variables(tmp_path, **{variable: "hunter2  # checked"})
 
 
+@pytest.mark.parametrize("variable", ["DYNAMO_NAME", "ZONE", "DYNAMO_CLUSTER_NAME"])
+@pytest.mark.parametrize("name", ["n1  ", " n1"])
+def test_the_refusal_of_a_name_with_spaces_around_it_says_so(tmp_path, variable, name):
+    with pytest.raises(ConfigError, match=f"{variable}.* begins or ends with white space; remove"):
+        read_variables(tmp_path, **{variable: name})
+
+
 def test_a_joining_node_takes_a_comment_only_in_a_shared_value(tmp_path, monkeypatch):
     monkeypatch.setattr(
         "dynamo.config.yaml_file.probe_seeds", lambda *_: SeedProbeResult(is_running=True)
