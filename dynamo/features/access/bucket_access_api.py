@@ -1,7 +1,7 @@
 """`GET /v1/buckets/{bucket}/access`: who can use a bucket."""
 
-from collections.abc import Callable, Iterator
-from typing import Literal
+from collections.abc import Callable, Hashable, Iterable, Iterator
+from typing import Literal, NamedTuple
 
 import attrs
 import msgspec
@@ -19,7 +19,8 @@ from dynamo.features.access.rules.effective_access import (
     evaluate_activity,
     merge_prefixes,
 )
-from dynamo.features.access.rules.entries import ALL_BUCKETS, ServiceAccount, StoredKey
+from dynamo.features.access.rules.entries import ALL_BUCKETS, ServiceAccount
+from dynamo.features.access.rules.key_classes import KeyClassifier
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
@@ -34,7 +35,16 @@ from dynamo.text.timestamps import timestamp
 
 _State = Literal["active", "expired", "disabled", "revoked"]
 _PERMISSIONS_PER_STEP = 3
+_KEYS_PER_STEP = 50
 _NO_PERMISSIONS = {activity: [PrefixPermission("", "no", (), "")] for activity in ACTIVITIES}
+
+
+class _Report(NamedTuple):
+    permissions: dict[str, list[PrefixPermission]]
+    summary: list[str]
+
+    outcomes: list[PrefixPermission]
+    """The permissions without their reasons."""
 
 
 class _BucketClientJson(msgspec.Struct):
@@ -93,37 +103,43 @@ class BucketAccessApi:
             note = "Access control is off, so everybody may do everything."
             return json_response(_BucketAccessJson(True, [], [note]))
         access.require("GetBucketPolicy", bucket_entry.name)
-        public_permissions = await self._evaluate(request, bucket_entry, None)
+        public = await self._evaluate(request, bucket_entry, None)
         named_ids = _list_named_keys(self.table, bucket_entry)
+        key_ids = sorted(named_ids | self.table.keys.keys())
+        active_ids = [key_id for key_id in key_ids if self._find_state(key_id) == "active"]
+        reports = await self._evaluate_keys(request, bucket_entry, [*active_ids, UNNAMED_KEY])
         clients = []
         hidden_count = 0
-        for key_id in sorted(named_ids | self.table.keys.keys()):
-            client = await self._describe_key(request, bucket_entry, key_id)
-            is_unlike_anonymous = client.state == "active" and (
-                _strip_reasons(client.permissions) != _strip_reasons(public_permissions)
-            )
+        for key_id in key_ids:
+            report = reports.get(key_id)
+            is_unlike_anonymous = report is not None and report.outcomes != public.outcomes
             if key_id in named_ids or (is_unlike_anonymous and access.kind == "admin"):
-                clients.append(client)
+                clients.append(self._describe_key(request, key_id, report))
             elif is_unlike_anonymous:
                 hidden_count += 1  # A bucket's owner must not learn the IDs of all keys.
         clients.sort(key=lambda client: (client.state != "active", client.name))
-        summary = summarize_permissions(public_permissions)
-        clients.insert(0, _BucketClientJson(None, "", "active", None, summary, public_permissions))
-        other_permissions = await self._evaluate(request, bucket_entry, UNNAMED_KEY)
-        other_keys_note = _describe_other_keys(other_permissions, public_permissions)
+        anonymous = _BucketClientJson(None, "", "active", None, public.summary, public.permissions)
+        other_keys_note = _describe_other_keys(reports[UNNAMED_KEY], public)
         notes = list(_list_notes(bucket_entry, hidden_count, other_keys_note))
-        return json_response(_BucketAccessJson(False, clients, notes))
+        return json_response(_BucketAccessJson(False, [anonymous, *clients], notes))
 
-    async def _describe_key(
-        self, request: Request, bucket: Bucket, key_id: str
-    ) -> _BucketClientJson:
-        permissions = await self._evaluate(request, bucket, key_id)
+    def _find_state(self, key_id: str) -> _State:
         key = self.table.keys.get(key_id)
-        state = _find_state(key, self.wall_clock())
-        summary = summarize_permissions(permissions)
-        if state != "active":
-            permissions = _NO_PERMISSIONS
-            summary = [f"May do nothing: the key is {state}."]
+        if key is None:
+            return "revoked"
+        if key.is_disabled:
+            return "disabled"
+        is_expired = key.expires_ms is not None and self.wall_clock() * 1000 >= key.expires_ms
+        return "expired" if is_expired else "active"
+
+    def _describe_key(
+        self, request: Request, key_id: str, report: _Report | None
+    ) -> _BucketClientJson:
+        key = self.table.keys.get(key_id)
+        state = self._find_state(key_id)
+        permissions, summary = _NO_PERMISSIONS, [f"May do nothing: the key is {state}."]
+        if report is not None and state == "active":
+            permissions, summary = report.permissions, report.summary
         can_see_key = request.access.kind == "admin" or request.access.key_id == key_id
         if key is None or not can_see_key:
             return _BucketClientJson(key_id, "", state, None, summary, permissions)
@@ -131,9 +147,25 @@ class BucketAccessApi:
         account = key.find_service_account(key_id)
         return _BucketClientJson(key_id, key.name, state, expires_at, summary, permissions, account)
 
-    async def _evaluate(
-        self, request: Request, bucket: Bucket, key_id: str | None
-    ) -> dict[str, list[PrefixPermission]]:
+    async def _evaluate_keys(
+        self, request: Request, bucket: Bucket, key_ids: Iterable[str]
+    ) -> dict[str, _Report]:
+        """Evaluate one key of each class."""
+        classifier = KeyClassifier(self.table, bucket)
+        reports_by_class: dict[Hashable, _Report] = {}
+        reports = {}
+        for number, key_id in enumerate(key_ids, 1):
+            key_class = classifier.classify(key_id)
+            if (report := reports_by_class.get(key_class)) is None:
+                report = await self._evaluate(request, bucket, key_id)
+                if classifier.classify(key_id) == key_class:  # It may have changed meanwhile.
+                    reports_by_class[key_class] = report
+            reports[key_id] = report
+            if number % _KEYS_PER_STEP == 0:
+                await self._pause(request)
+        return reports
+
+    async def _evaluate(self, request: Request, bucket: Bucket, key_id: str | None) -> _Report:
         """Evaluate all activities of a client, and serve other requests in between."""
         permissions: dict[str, list[PrefixPermission]] = {activity: [] for activity in ACTIVITIES}
         evaluations = (
@@ -144,18 +176,14 @@ class BucketAccessApi:
         for number, (activity, permission) in enumerate(evaluations, 1):
             permissions[activity].append(permission)
             if number % _PERMISSIONS_PER_STEP == 0:
-                await yield_to_reactor(self.coordinator.clock)
-                if request.is_disconnected:
-                    raise ClientLeft
-        return {activity: merge_prefixes(permissions[activity]) for activity in ACTIVITIES}
+                await self._pause(request)
+        merged = {activity: merge_prefixes(permissions[activity]) for activity in ACTIVITIES}
+        return _Report(merged, summarize_permissions(merged), _strip_reasons(merged))
 
-
-def _find_state(key: StoredKey | None, now: float) -> _State:
-    if key is None:
-        return "revoked"
-    if key.is_disabled:
-        return "disabled"
-    return "expired" if key.expires_ms is not None and now * 1000 >= key.expires_ms else "active"
+    async def _pause(self, request: Request) -> None:
+        await yield_to_reactor(self.coordinator.clock)
+        if request.is_disconnected:
+            raise ClientLeft
 
 
 def _list_named_keys(table: AccessTable, bucket: Bucket) -> set[str]:
@@ -177,10 +205,10 @@ def _strip_reasons(permissions: Permissions) -> list[PrefixPermission]:
     ]
 
 
-def _describe_other_keys(permissions: Permissions, public_permissions: Permissions) -> str:
-    if _strip_reasons(permissions) == _strip_reasons(public_permissions):
+def _describe_other_keys(report: _Report, public: _Report) -> str:
+    if report.outcomes == public.outcomes:
         return "Any other valid key may do the same as anonymous clients."
-    return f"Any other valid key, even a new one: {' '.join(summarize_permissions(permissions))}"
+    return f"Any other valid key, even a new one: {' '.join(report.summary)}"
 
 
 def _list_notes(bucket: Bucket, hidden_count: int, other_keys_note: str) -> Iterator[str]:

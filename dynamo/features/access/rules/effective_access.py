@@ -9,6 +9,8 @@ of its uploads are considered.
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from functools import reduce
+from heapq import heappop, heappush
 from typing import Literal
 
 import attrs
@@ -18,7 +20,7 @@ from msgspec.structs import replace
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.activities import ACTIVITIES, SETTINGS_ACTIVITIES
 from dynamo.features.access.rules.decision import Decision, decide, owner_of_upload
-from dynamo.features.access.rules.entries import ALL_BUCKETS
+from dynamo.features.access.rules.entries import Right
 from dynamo.features.access.rules.extreme_cases import ExtremeCaseMatcher
 from dynamo.features.access.rules.operation import AccessOperation, ObjectPermissions
 from dynamo.features.access.rules.s3_actions import ACTIONS
@@ -67,23 +69,48 @@ def evaluate_activity(
     policy_prefixes_max: int = POLICY_PREFIXES_MAX,
 ) -> Iterator[PrefixPermission]:
     """Yield a valid key's permission for each prefix. None stands for anonymous clients."""
-    pending_prefixes = {""}
-    if key_id is not None and activity not in (*SETTINGS_ACTIVITIES, "see"):
-        for bucket_id in (bucket.bucket_id, ALL_BUCKETS):
-            pending_prefixes.update(grant.prefix for grant in table.rights(bucket_id, key_id))
-    known_prefixes = set(pending_prefixes)
+    grants = () if key_id is None else table.list_grants(key_id, bucket)
+    index = _GrantIndex(table, grants)
+    known_prefixes = {""}
+    if activity not in (*SETTINGS_ACTIVITIES, "see"):
+        known_prefixes.update(grant.prefix for grant in grants)
+    pending_prefixes = sorted(known_prefixes)
     prefixes_max = len(known_prefixes) + policy_prefixes_max
     while pending_prefixes:
-        prefix = min(pending_prefixes)
-        pending_prefixes.remove(prefix)
+        prefix = heappop(pending_prefixes)
         longer_prefixes = set[str]()
-        permission = _AccessQuery(table, bucket, key_id, prefix, longer_prefixes).evaluate(activity)
-        if len(known_prefixes | longer_prefixes) > prefixes_max:
-            yield _AccessQuery(table, bucket, key_id, prefix, None).evaluate(activity)
+        query = _AccessQuery(index.select(prefix), bucket, key_id, prefix, longer_prefixes)
+        permission = query.evaluate(activity)
+        new_prefixes = longer_prefixes - known_prefixes
+        if len(known_prefixes) + len(new_prefixes) > prefixes_max:
+            yield attrs.evolve(query, longer_prefixes=None).evaluate(activity)
             continue
-        pending_prefixes |= longer_prefixes - known_prefixes
-        known_prefixes |= longer_prefixes
+        for new_prefix in new_prefixes:
+            heappush(pending_prefixes, new_prefix)
+        known_prefixes |= new_prefixes
         yield permission
+
+
+class _GrantIndex:
+    """Spares each decision a search through all grants of a key."""
+
+    def __init__(self, table: AccessTable, grants: Iterable[Right]) -> None:
+        self._grants = defaultdict[str, list[Right]](list)
+        samples = {}
+        for grant in grants:
+            self._grants[grant.prefix].append(grant)
+            samples[grant.right] = grant
+        self._lengths = {len(prefix) for prefix in self._grants}
+        # Some decisions ask whether the key has a right for any prefix.
+        self._base = reduce(
+            AccessTable.with_grant, samples.values(), AccessTable(table.keys, table.first_key)
+        )
+
+    def select(self, prefix: str) -> AccessTable:
+        """Return a table that decides on `prefix` as the whole one does."""
+        heads = {prefix[:length] for length in self._lengths}
+        grants = (grant for head in heads for grant in self._grants.get(head, ()))
+        return reduce(AccessTable.with_grant, grants, self._base)
 
 
 def find_allowing_statements(bucket: Bucket, key_id: str | None) -> dict[str, list[str]]:
