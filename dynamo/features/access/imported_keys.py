@@ -48,7 +48,7 @@ async def import_key(
     Raise `KeyRevoked` if a new key would inherit from a bucket that was restored without its keys.
     """
     check_key_id(key.id)
-    validate_policy(policy)
+    keys.check_policy(policy)
     sealed_secret = await keys.sealing.seal(key.id, keys.choose_secret(key.secret))
     user = policy.minio_user
     account = None if user == key.id else ServiceAccount(user, account_name)
@@ -133,6 +133,7 @@ async def set_inherited_policy(keys: AccessKeyManager, key_id: str, text: str) -
                 "everything. Set its policy separately.",
             )
         policy = replace(key.policy, documents=(("", text),))
+        keys.check_policy(replace(policy, session=""))  # The session policy is not new.
         validate_policy(policy)
         return replace(key, policy=policy)
 

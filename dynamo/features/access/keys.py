@@ -28,6 +28,7 @@ from dynamo.errors import (
 from dynamo.features.access.key_audit import KeyChangeRecorder
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.acl import GROUPS
+from dynamo.features.access.rules.bucket_policy import check_new_dates
 from dynamo.features.access.rules.bucket_rules import rules_of
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,
@@ -289,9 +290,9 @@ class AccessKeyManager:
         await self.change(key_id, edit)
 
     def check_policy(self, policy: KeyPolicy | None) -> None:
-        """Raise `PolicyError` if no key can have this policy."""
-        if policy is not None:
-            validate_policy(policy)
+        """Raise `PolicyError` if no key can be given this policy."""
+        for document in validate_policy(policy) if policy else ():
+            check_new_dates(document)
 
     async def change(self, key_id: str, edit: Callable[[StoredKey], StoredKey]) -> None:
         """Replace a key by the result of `edit`. Raises `NoSuchKey` and `QuorumNotMet`."""

@@ -9,8 +9,9 @@ from typing import Protocol
 import attrs
 
 from dynamo.features.access.keys import AccessKeyManager
+from dynamo.features.access.rules.acl import UNREADABLE_ACL
 from dynamo.features.access.rules.bucket_policy import parse_identity_policy, parse_policy
-from dynamo.features.access.rules.bucket_rules import POLICY
+from dynamo.features.access.rules.bucket_rules import POLICY, parse_rules, rules_of
 from dynamo.features.access.rules.claim_review import ClaimQualifierLookup, PolicyClaimReviewer
 from dynamo.features.access.rules.entries import ALL_BUCKETS, KeyPolicy
 from dynamo.features.access.rules.grant_review import is_raw_prefix
@@ -20,6 +21,7 @@ from dynamo.features.access.rules.old_formats import CORRECTED_SUMMARY, list_cha
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.policy_review import list_warnings
 from dynamo.features.access.rules.statements import Policy
+from dynamo.kernel.model.bucket import Bucket
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.phrases import format_count, render_names
 
@@ -33,6 +35,10 @@ _REVIEW_REMEDY = Remedy(
     'policy, combine it with the Principal "*".'
 )
 _CORRECT_REMEDY = Remedy("Correct or remove these statements, and set the policy again.")
+_REPLACE_POLICY = (
+    "This prints the policy. Save it, and add the file's name to the command to learn what is "
+    "wrong. Correct that, and set the policy again."
+)
 
 _StoredPolicy = tuple[str, str, str]
 """The kind of a policy's holder ("bucket" or "key"), its name, and the policy's text."""
@@ -50,12 +56,13 @@ class QualifierIndexSource(Protocol):
 
 @attrs.define(eq=False, repr=False)
 class PolicyProblemSource:
-    """Implements `ProblemSource`. Its problems are notes, which change no exit status."""
+    """Implements `ProblemSource`. All problems but `policy_unreadable` are notes."""
 
     keys: AccessKeyManager
     issuers: QualifierIndexSource | None = None
     _claims: PolicyClaimReviewer | None = None
     _problem_cache: dict[_StoredPolicy, list[Problem]] = attrs.field(factory=dict)
+    _is_readable: dict[KeyPolicy, bool] = attrs.field(factory=dict)
 
     def problems(self) -> Iterator[Problem]:
         claims = self._update_claims()
@@ -69,7 +76,21 @@ class PolicyProblemSource:
         )
         if self.issuers is not None:
             problems = chain(self.issuers.review_rules(), problems)
-        return islice(problems, PROBLEMS_MAX)
+        return islice(chain(self._report_unreadable(), problems), PROBLEMS_MAX)
+
+    def _report_unreadable(self) -> list[Problem]:
+        """Omit the parser's errors. They quote condition values, which observers must not see."""
+        policies = {
+            key_id: key.policy for key_id, key in self.keys.table.keys.items() if key.policy
+        }
+        cache = self._is_readable
+        self._is_readable = {
+            policy: cache[policy] if policy in cache else _can_read(policy)
+            for policy in policies.values()
+        }
+        key_ids = (key_id for key_id, policy in policies.items() if not self._is_readable[policy])
+        buckets = self.keys.buckets.table.live.values()
+        return [*filter(None, map(_check_bucket, buckets)), *map(_report_unreadable_key, key_ids)]
 
     def has_address_test(self) -> bool:
         """Return True if the policy of any bucket or key mentions the client's address."""
@@ -116,6 +137,46 @@ def list_stored_policies(keys: AccessKeyManager) -> Iterator[_StoredPolicy]:
     for key_id, key in keys.table.keys.items():
         if key.policy is not None and not key.policy.minio_user:
             yield from (("key", key_id, text) for _, text in key.policy.documents)
+
+
+def _can_read(policy: KeyPolicy) -> bool:
+    try:
+        validate_policy(policy)
+    except PolicyError:
+        return False
+    return True
+
+
+def _report_unreadable_key(key_id: str) -> Problem:
+    return Problem(
+        "policy_unreadable",
+        "warn",
+        key_id,
+        f"This release cannot read the policy of the key {key_id!r}.",
+        "The key is denied everything.",
+        (Remedy(_REPLACE_POLICY, f"dynamo key policy {quote(key_id)}"),),
+    )
+
+
+def _check_bucket(bucket: Bucket) -> Problem | None:
+    """Report an access setting of a bucket that cannot be read."""
+    name = bucket.name
+    rules = rules_of(bucket)
+    impact = "No client can use its files, not even its owner."
+    if rules.acl == UNREADABLE_ACL:
+        setting, impact = "ACL", "The ACL grants nothing."
+        command = f"aws s3api put-bucket-acl --bucket={quote(name)} --acl=private"
+        remedy = Remedy("Set the ACL again. This makes it private.", command)
+    elif rules.is_readable:
+        return None
+    elif parse_rules(name, "", "", bucket.properties.document(POLICY), "", "").is_readable:
+        setting = "public access block or object ownership"
+        remedy = Remedy("Set both again with the admin token.")
+    else:
+        setting = "policy"
+        remedy = Remedy(_REPLACE_POLICY, f"dynamo bucket policy {quote(name)}")
+    message = f"This release cannot read the {setting} of the bucket {name!r}."
+    return Problem("policy_unreadable", "warn", name, message, impact, (remedy,))
 
 
 def _review_grants(keys: AccessKeyManager) -> Iterator[Problem]:
@@ -197,7 +258,7 @@ def _review_policy(
         return Problem(code, "note", name, message, " ".join(findings[:FINDINGS_MAX]), (remedy,))
 
     is_bucket_policy = holder_type == "bucket"
-    with suppress(PolicyError):  # A later release may have stored it.
+    with suppress(PolicyError):  # That is the problem `policy_unreadable`.
         policy = parse_policy(text, name) if is_bucket_policy else parse_identity_policy(text)
         if corrections := list_changed_semantics(policy, is_bucket_policy=is_bucket_policy):
             yield report("policy_corrected", CORRECTED_SUMMARY, corrections, _REVIEW_REMEDY)

@@ -160,8 +160,9 @@ def test_public_access_block_revokes_existing_public_access() -> None:
 def test_configuration_from_a_newer_release_grants_nothing(documents: Mapping[str, str]) -> None:
     place = bucket("list", **documents)
     assert rules_of(place) == BucketRules(acl("private"), is_readable=False, block=CLOSED)
-    for action in ("GetObject", "ListBucket", "PutObject"):
-        assert allowed(place, action) == {OWNER}
+    for action in ACTIONS:
+        corrects_policy = action in ("GetBucketPolicy", "PutBucketPolicy", "DeleteBucketPolicy")
+        assert allowed(place, action) == ({OWNER} if corrects_policy else set()), action
 
 
 def test_upload_ownership() -> None:

@@ -133,3 +133,54 @@ def test_a_condition_that_matches_other_clients_than_before(condition, is_correc
 def test_a_deny_is_not_public_and_a_wildcard_names_no_key():
     policy = parse(Effect="Deny", Principal={"AWS": ["arn:aws:iam:::user/*", "app"]})
     assert (policy.is_public, policy.key_ids) == (False, {"app"})
+
+
+def review(effect, element, *places):
+    statement = {"Effect": effect, "Principal": "*", "Action": "s3:GetObject"}
+    statement[element] = [f"arn:aws:s3:::{place}" for place in places]
+    text = json.dumps(document(allow("GetObject", "box/*", Principal="*"), statement))
+    return list_warnings(parse_policy(text, "box"))
+
+
+@pytest.mark.parametrize(
+    ("place", "words"),
+    [
+        ("box/private/", "Add a *"),
+        ("box/private/*, arn:aws:s3:::box/drafts/*", "Write a list"),
+        ("box/private/*,box/drafts/*", "Write a list"),
+        ("box//private/*", "doubled slash"),
+        ("box/private/*\u200b", "U+200B"),
+        ("box/pay\xa0roll/*", "U+00A0"),
+        ("box/bu\u0308ro/*", "accent"),
+        ("box/private\\*", "backslash"),
+        ("box/private /*", "space"),
+        ("box/“private”/*", "quotation marks"),
+    ],
+)
+def test_a_resource_that_leaves_its_folder_open_gives_a_warning(place, words):
+    for effect, element in (("Deny", "Resource"), ("Allow", "NotResource")):
+        [warning] = review(effect, element, place)
+        assert warning.startswith("In statement 2, ")
+        assert words in warning
+    assert review("Allow", "Resource", place) == []
+
+
+@pytest.mark.parametrize(
+    "places",
+    [
+        ["box", "box/*", "box/a.txt", "box/pay roll/*", "box/a, b/*", "box/Ann’s/*"],
+        ["box/private/", "box/private/*"],
+        ["box/büro/*", "box/bu\u0308ro/*"],
+        ["box/cache/https://example.com/*", "box/${aws:username, 'nobody'}/*"],
+        ["box/\u0645\u06cc\u200c\u0631\u0648\u0645/*"],
+    ],
+)
+def test_an_ordinary_deny_gives_no_warning(places):
+    assert review("Deny", "Resource", *places) == []
+
+
+@pytest.mark.parametrize("more", [{}, {"Principal": "*"}])
+@pytest.mark.parametrize("action", ["s3:ForceDeleteBucket", "s3:ListenBucketNotification"])
+def test_an_action_of_minio_is_named_as_such(action, more):
+    with pytest.raises(PolicyError, match=f"'{action}' exists only in MinIO. (Name|Remove)"):
+        parse(Action=action, **more)

@@ -145,3 +145,17 @@ def test_expiry_warns_exactly_if_some_file_is_deleted_sooner(old: list, new: lis
 def test_grant_warns_if_its_prefix_is_unlikely_to_match() -> None:
     kinds = [[w.kind for w in list_grant_warnings("b", p)] for p in ("", "a/", "a", "a/*", "/a/")]
     assert kinds == [[], [], [], ["no_effect"], ["no_effect"]]
+
+
+@pytest.mark.parametrize(
+    ("body", "words"),
+    [
+        ({"cors": [{"origins": ["https://a.test "], "methods": ["GET"]}]}, "No browser sends"),
+        ({"expiry": [{"prefix": "“logs/”", "days": 1}]}, "has quotation marks"),
+        ({"expiry": [{"prefix": "logs/ ", "days": 1}]}, "has a space"),
+        ({"expiry": [{"prefix": "logs/\u200b", "days": 1}]}, "U+200B"),
+    ],
+)
+def test_a_mistyped_origin_or_prefix_gives_a_warning(body, words):
+    [warning] = preview_change("box", None, body).warnings
+    assert (warning.kind, words in warning.message) == ("no_effect", True)

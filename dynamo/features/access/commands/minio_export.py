@@ -7,6 +7,7 @@ from shlex import quote
 from typing import Any
 from zipfile import ZipFile
 
+from dynamo.features.access.rules.bucket_policy import check_new_dates
 from dynamo.features.access.rules.entries import ServiceAccount
 from dynamo.features.access.rules.minio_rules import (
     REFUSED_POLICY,
@@ -202,7 +203,7 @@ def _validate_policies(key: ExportedKey) -> ExportedKey:
         texts["The session policy"] = key.session_policy
     for name, text in texts.items():
         try:
-            parse_minio_policy(text)
+            check_new_dates(parse_minio_policy(text))
         except PolicyError as error:
             key.assign_deny_all_policy(f"{name}: {error}")
             break

@@ -7,9 +7,11 @@
 - `decision`: combines grants, policies and ACLs into a decision
 - `reach`: the folders of a client, and whether it may create buckets, for the console
 - `effective_access`, `extreme_cases`: all that a client may do in a bucket
+- `key_classes`: groups the keys for which that is the same
 - `activities`, `access_summary`, `anonymous_access`: the words and labels for that
 - `bucket_rules`, `acl`: a bucket's access settings
 - `bucket_policy`, `statements`, `policy_review`: parse policies, evaluate them, and find mistakes
+- `mistyped_names`: finds what makes a resource or a prefix miss its files
 - `caching`: finds the anonymous operations that a policy limits by address, header or time
 - `named_uploaders`: finds the keys that may upload only because a bucket policy names them
 - `old_formats`: finds stored statements whose meaning has been corrected

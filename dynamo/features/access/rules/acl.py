@@ -104,6 +104,8 @@ def encode_acl(acl: Acl) -> str:
     return msgspec.json.encode(acl).decode()
 
 
+UNREADABLE_ACL = Acl("?", ())
+
 _decoder = msgspec.json.Decoder(Acl)
 
 
@@ -112,7 +114,7 @@ def decode_acl(text: str) -> Acl:
     try:
         return _decoder.decode(text)
     except msgspec.MsgspecError:
-        return Acl("?", ())
+        return UNREADABLE_ACL
 
 
 Ownership = Literal["BucketOwnerEnforced", "BucketOwnerPreferred", "ObjectWriter"]

@@ -17,6 +17,7 @@ from dynamo.features.access.rules.patterns import (
 )
 from dynamo.features.access.rules.policy_conditions import (
     PolicyError,
+    list_outdated_dates,
     parse_conditions,
     parse_string_list,
     read_text,
@@ -54,6 +55,19 @@ _VERSIONS = ("2012-10-17", "2008-10-17")
 _KNOWN_ACTIONS = {name.lower(): name for name in (*ACTIONS, *UNSUPPORTED_ACTIONS)}
 _IDENTITY_ACTIONS = (*_KNOWN_ACTIONS, *map(str.lower, ACCOUNT_ACTIONS))
 _AWS_ONLY = tuple(map(str.lower, sorted(AWS_ONLY)))
+
+_MINIO_ONLY = {
+    "s3:forcedeletebucket": "Name s3:DeleteBucket, s3:DeleteObject and s3:DeleteObjectVersion.",
+    "s3:deletebucketcors": "Name s3:PutBucketCORS.",
+    **dict.fromkeys(
+        (
+            *("s3:listennotification", "s3:listenbucketnotification", "s3:putobjectfanout"),
+            *("s3:resetbucketreplicationstate", "s3:getbucketqos", "s3:putbucketqos"),
+        ),
+        "Remove it.",
+    ),
+}
+"""MinIO's own actions, each with what to do instead."""
 
 _NOTHING = sentinel("_NOTHING")
 """Replaces a list of actions or resources of which none exists in this store."""
@@ -122,6 +136,17 @@ def parse_identity_policy(text: str) -> Policy:
             )
         )
     return Policy(tuple(statements))
+
+
+def check_new_dates(policy: Policy) -> None:
+    """Raise `PolicyError` for a date that is read in a stored policy, but refused in a new one."""
+    for statement in policy.statements:
+        for condition in statement.conditions:
+            if dates := list_outdated_dates(condition):
+                raise PolicyError(
+                    f"In {statement.label}: {dates[0]!r} is not a valid value for a date. Write "
+                    "it like 2030-01-01T00:00:00Z, with hours below 24 and minutes below 60."
+                )
 
 
 def _without_other_services(statement: Mapping[str, Any]) -> dict[str, Any]:
@@ -311,6 +336,8 @@ def _parse_actions(value: Any, names: Iterable[str] = _KNOWN_ACTIONS) -> Iterabl
         if text == "*":
             name = "*"
         elif prefix != "s3" or not _matches_any(name, (*names, *_AWS_ONLY)):
+            if advice := _MINIO_ONLY.get(text.lower()):
+                raise PolicyError(f"The Action {text!r} exists only in MinIO. {advice}")
             raise PolicyError(f"The policy has an unknown Action: {text!r}.")
         yield name
 

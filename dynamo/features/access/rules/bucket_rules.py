@@ -41,7 +41,7 @@ class BucketRules:
     acl: Acl
     policy: Policy | None = None
     is_readable: bool = True
-    """False if this release cannot parse the settings. Only the bucket owner then has access."""
+    """False if this release cannot parse the settings. Keys can then only correct the policy."""
 
     block: PublicAccessBlock = OPEN
     ownership: Ownership = "ObjectWriter"

@@ -46,7 +46,7 @@ def _select_varying(bucket: str, text: str) -> Policy:
     try:
         statements = parse_policy(text, bucket).statements
     except PolicyError:
-        statements = ()  # Such a bucket admits only its owner.
+        statements = ()  # Such a bucket admits no anonymous client.
     return Policy(tuple(_widen(s) for s in statements if _VARYING_KEYS & set(_list_keys(s))))
 
 

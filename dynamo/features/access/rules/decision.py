@@ -215,7 +215,9 @@ def _decide_in_bucket(
     bucket = operation.bucket
     rules = rules_of(bucket)
     if not rules.is_readable:
-        if table.allows(operation.key_id, bucket, "configure"):
+        # The policy may deny anything else, to the owner too.
+        is_owner = table.allows(operation.key_id, bucket, "configure")
+        if is_owner and operation.action in _POLICY_ACTIONS:
             return _BY_GRANT
         return Decision(False, "the bucket's settings, which this release cannot read")
     has_grant = table.allows(operation.key_id, bucket, action.need, operation.key)

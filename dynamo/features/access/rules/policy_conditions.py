@@ -4,9 +4,8 @@ All conditions must hold; within one, any value may match. See "IAM JSON policy 
 operators" and "Condition keys for Amazon S3" in the AWS documentation.
 """
 
-import re
 from collections.abc import Callable, Iterable, Mapping
-from datetime import UTC, datetime
+from datetime import UTC
 from functools import lru_cache, partial
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from operator import eq, ge, gt, le, lt
@@ -41,7 +40,7 @@ from dynamo.features.access.rules.people import (
     qualifier_of,
     to_qualifier,
 )
-from dynamo.features.old_formats.policy_dates import strip_malformed_fraction
+from dynamo.features.old_formats.policy_dates import can_last_release_read, parse_stored_date
 
 ValueMatcher = Callable[[str, str], bool]
 """Compares a value of the policy with a value of the request."""
@@ -281,12 +280,20 @@ def _is_wide_network(network: IPv4Network | IPv6Network) -> bool:
 
 def parse_timestamp(text: str) -> float:
     """Parse an ISO 8601 or Unix timestamp into epoch seconds, or raise `ValueError`."""
-    if text.replace(".", "", 1).isdigit():
+    if _is_epoch_time(text):
         return float(text)
-    if re.search("[Tt ]24", text):  # The last release could not read the policy.
-        raise ValueError("hour must be in 0..23")
-    moment = datetime.fromisoformat(strip_malformed_fraction(text))
+    moment = parse_stored_date(text)
     return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
+
+
+def _is_epoch_time(text: str) -> bool:
+    return text.replace(".", "", 1).isdigit()
+
+
+def list_outdated_dates(condition: Condition) -> list[str]:
+    """Return the dates of a condition that only a stored policy may have."""
+    texts = condition.policy_values if condition.test in _DATE_TESTS else ()
+    return [text for text in texts if not (_is_epoch_time(text) or can_last_release_read(text))]
 
 
 def _make_comparison(
@@ -334,6 +341,8 @@ OPERATORS: dict[str, tuple[ValueMatcher, Callable[[str], bool]]] = {
     },
 }
 """Maps each condition operator to its comparison and its validator for policy values."""
+
+_DATE_TESTS = frozenset(OPERATORS[f"Date{name}"][0] for name in COMPARISONS)
 
 NEGATED_OPERATORS = frozenset(
     (

@@ -1,5 +1,7 @@
 """Finds valid statements that cannot match."""
 
+import re
+import unicodedata
 from collections.abc import Iterator
 
 from dynamo.features.access.rules.condition_keys import (
@@ -7,12 +9,14 @@ from dynamo.features.access.rules.condition_keys import (
     SESSION_ARN,
     can_have_value,
 )
+from dynamo.features.access.rules.mistyped_names import find_typing_mistake
 from dynamo.features.access.rules.people import LIST_CLAIMS
 from dynamo.features.access.rules.policy_conditions import Condition
 from dynamo.features.access.rules.s3_actions import ACCOUNT_ACTIONS, ACTIONS
 from dynamo.features.access.rules.statements import Policy, Statement, StatementElement
 
 _ACTIONS = (*(name for name, action in ACTIONS.items() if not action.alias), *ACCOUNT_ACTIONS)
+_SEVERAL_RESOURCES = re.compile(r"arn:[a-z*-]+:s3:|/\*\s*[,;]")
 
 
 def list_warnings(policy: Policy) -> list[str]:
@@ -31,6 +35,8 @@ def _find_mistakes(statement: Statement) -> Iterator[str]:
                 f"the Resource {pattern!r} begins or ends with a space, so it matches only names "
                 "with that space."
             )
+        elif mistake := _explain_missed_files(statement, pattern):
+            yield f"the Resource {pattern!r} {mistake}"
     for condition in statement.conditions:
         can_match = statement.effect == "deny" and not condition.is_negated
         if not can_match and (name := _find_session_name(condition)):
@@ -48,6 +54,21 @@ def _find_mistakes(statement: Statement) -> Iterator[str]:
             )
     if cause := _explain_no_match(statement):
         yield f"{cause}, so the statement never matches."
+
+
+def _explain_missed_files(statement: Statement, pattern: str) -> str:
+    """Return why a pattern probably leaves files open that it should close, or ""."""
+    patterns = statement.resources.items
+    if (statement.effect == "deny") == statement.resources.is_negated:
+        return ""
+    if _SEVERAL_RESOURCES.search(pattern):
+        return "is one pattern, not several. Write a list, with a string for each ARN."
+    if pattern.endswith("/") and f"{pattern}*" not in patterns:
+        return "matches no file in that folder. Add a * after the slash."
+    composed = unicodedata.normalize("NFC", pattern)
+    if mistake := find_typing_mistake(composed if composed in patterns else pattern):
+        return f"has {mistake}, so it matches only names that have the same. Type it again."
+    return ""
 
 
 def _find_pattern_with_path(condition: Condition) -> str | None:

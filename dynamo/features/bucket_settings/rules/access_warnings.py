@@ -30,7 +30,7 @@ from dynamo.text.phrases import render_names
 from dynamo.text.setting_changes import ChangeWarning
 from dynamo.text.urls import normalize_origin
 
-_POSSIBLE_ORIGIN = re.compile(r"null|[^/]*(://|[*?])[^/]*")
+_POSSIBLE_ORIGIN = re.compile(r"""null|[^/\s"',]*(://|[*?])[^/\s"',]*""")
 
 _PUBLIC_LEVELS = (None, "read", "list")
 
@@ -91,7 +91,7 @@ def find_ineffective_access(name: str, properties: BucketProperties) -> Iterator
                 message = (
                     f"No browser sends the origin {origin!r} of a CORS rule in bucket {name}. "
                     "Write it like https://app.example.com: in lower case, without a final slash, "
-                    "a path or a default port."
+                    "a path, a space or a default port."
                 )
                 yield ChangeWarning("no_effect", "cors", message)
 

@@ -7,6 +7,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
+from dynamo.features.access.rules.mistyped_names import find_typing_mistake
 from dynamo.features.lifecycle.rules import (
     LIFECYCLE,
     LifecycleRule,
@@ -135,6 +136,13 @@ def find_ineffective_rules(name: str, properties: BucketProperties) -> Iterator[
                 "lifecycle",
                 f"In bucket {name}, the * in the prefix {expiry.prefix!r} is not a wildcard. It "
                 "matches only names with that character.",
+            )
+        if mistake := find_typing_mistake(expiry.prefix):
+            yield ChangeWarning(
+                "no_effect",
+                "lifecycle",
+                f"In bucket {name}, the prefix {expiry.prefix!r} has {mistake}. It matches only "
+                "names that have the same.",
             )
 
 

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 from dynamo.errors import AccessDenied
+from dynamo.features.access.rules.bucket_policy import check_new_dates
 from dynamo.features.access.rules.bucket_rules import (
     POLICY,
     parse_new_policy,
@@ -43,6 +44,8 @@ def check_documents(name: str, old: BucketProperties, documents: Mapping[str, st
         _check_lock(name, old, new)
     if POLICY in documents and (text := new.document(POLICY)):
         policy = parse_new_policy(text, name)
+        if text != old.document(POLICY):
+            check_new_dates(policy)
         if policy.is_public and rules_from_properties(name, new).block.block_public_policy:
             raise AccessDenied(
                 "access_denied", "The bucket's public access block forbids public policies."

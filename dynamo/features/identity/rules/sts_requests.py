@@ -10,7 +10,11 @@ from collections.abc import Iterable, Mapping
 import attrs
 
 from dynamo.errors import BadRequest
-from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX, VARIABLES_MAX
+from dynamo.features.access.rules.bucket_policy import (
+    POLICY_BYTES_MAX,
+    VARIABLES_MAX,
+    check_new_dates,
+)
 from dynamo.features.access.rules.patterns import list_variables
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.session_limits import parse_session_policy
@@ -81,11 +85,9 @@ def check_policy(text: str) -> None:
     """Validate a session policy. Any key may write one, so it has the limits of a bucket policy."""
     if len(text.encode()) > POLICY_BYTES_MAX:
         raise BadRequest("session_too_large", f"A policy has at most {POLICY_BYTES_MAX} bytes.")
-    strings = [
-        string
-        for statement in parse_session_policy(text).statements
-        for string in statement.texts()
-    ]
+    policy = parse_session_policy(text)
+    check_new_dates(policy)
+    strings = [string for statement in policy.statements for string in statement.texts()]
     escapes = set("*?$")
     if sum(not escapes.issuperset(list_variables(string)) for string in strings) > VARIABLES_MAX:
         raise PolicyError(f"Variables can appear in at most {VARIABLES_MAX} strings of a policy.")
