@@ -15,6 +15,7 @@ from dynamo.features.apply.rules.key_plan import is_covered
 from dynamo.features.apply.rules.state import ID_IN_BUCKET, Json, State, list_grants
 from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Plan, Step, make_path
 from dynamo.features.apply.rules.survey import CHECK_BYTES_MAX, AccessSurvey
+from dynamo.features.apply.rules.wider_access import find_exceeded_grant
 from dynamo.text.phrases import escape_control_chars
 
 
@@ -42,7 +43,9 @@ def read_state(client: NodeClient, declaration: Declaration, now: float) -> Stat
         key_id = next(iter(named_keys.get(key.name, ())), key.name)
         for grant in set(list_grants(keys.get(key_id, {}))) - set(key.grants):
             is_ownership = grant.right == "owner" and grant.bucket != ALL_BUCKETS
-            if is_ownership and is_covered(key, grant, buckets):
+            if is_ownership and (
+                is_covered(key, grant, buckets) or find_exceeded_grant(key, grant)
+            ):
                 grants = client.request("GET", make_path("buckets", grant.bucket, "keys")).json()
                 creators[grant.bucket] = grants["owner"]
     deleted_buckets = []

@@ -18,7 +18,7 @@ from dynamo.client.node_client import NodeClient
 from dynamo.features.apply.cluster import check_steps, read_state, read_whole_state, send_step
 from dynamo.features.apply.rules.declaration import Declaration, parse_declaration
 from dynamo.features.apply.rules.export import export_state
-from dynamo.features.apply.rules.leftovers import review_shared_access
+from dynamo.features.apply.rules.leftovers import review_expiry, review_shared_access
 from dynamo.features.apply.rules.plan import make_plan
 from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Plan, Step
 from dynamo.features.apply.rules.yaml_tree import FileError
@@ -184,19 +184,20 @@ class _Run:
             outcome = (
                 "The file is partly applied." if self.has_sent_step else "Nothing was changed."
             )
-            message = "\n".join([*self._format(plan.blockers + plan.skipped_keys), outcome])
+            message = "\n".join([*self._format(plan.blockers + plan.unmet), outcome])
             raise Failure(message, subject="force" * any(n.needs_force for n in plan.blockers))
         count = format_count(len(self.changes), "change")
         summary = f"{count} would be made." if self.dry_run else f"{count} made."
-        if plan.skipped_keys:
-            raise Failure("\n".join([*self._format(plan.skipped_keys), summary]))
+        if plan.unmet:
+            outcome = f"{summary} The cluster still differs from the file."
+            raise Failure("\n".join([*self._format(plan.unmet), outcome]))
         click.echo(summary if self.changes else "The cluster matches the file.", err=True)
 
     def _conclude_check(self, plan: Plan) -> None:
         """Raise `Failure` if the cluster differs. Otherwise say what was left out."""
-        if plan.steps or plan.blockers or plan.skipped_keys:
+        if plan.steps or plan.blockers or plan.unmet:
             outcome = "The cluster differs from the file. Nothing was changed."
-            notes = self._format(plan.blockers + plan.skipped_keys)
+            notes = self._format(plan.blockers + plan.unmet)
             raise Failure("\n".join([*notes, outcome]), EXIT_WARNING)
         sentences = ["The cluster matches the file."]
         keys = self.declaration.keys.values()
@@ -230,13 +231,15 @@ class _Run:
         plan = make_plan(self.declaration, state, force=self.force)
         if self.check:
             plan.warnings += review_shared_access(self.declaration, state)
+        if self.check or self.strict:
+            plan.warnings += review_expiry(self.declaration, state)
         if not plan.blockers:
             check_steps(client, plan)
         for warning in plan.warnings:
             self.warnings.setdefault(warning, False)
         # To stop halfway would leave keys without their permissions.
         has_warning = any(warning.fails_strict for warning in plan.warnings)
-        if self.strict and not self.has_sent_step and (has_warning or plan.skipped_keys):
+        if self.strict and not self.has_sent_step and (has_warning or plan.unmet):
             message = "--strict refuses a run with warnings. Correct the file, or omit --strict."
             if self.check:
                 message = "With --strict, each warning counts as a difference."

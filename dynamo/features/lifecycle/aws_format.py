@@ -30,6 +30,7 @@ ID_MAX = 255
 _ACTIONS = frozenset(
     ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload")
 )
+_UNSET_DATE = "0001-01-01"
 _WHOLE_NUMBER = re.compile(r"\s*[+-]?[0-9]{1,19}\s*")
 _NOT_XML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
 
@@ -130,6 +131,7 @@ def _without_none(**values: object) -> dict[str, Any]:
 
 
 def _read_rule(rule: ElementTree.Element, new_id: Callable[[], str]) -> LifecycleRule:
+    _remove_unset_date(rule)
     children = {child.tag: child for child in rule}
     if "Transition" in children:
         for date in rule.findall("Transition/Date"):
@@ -174,6 +176,22 @@ def _read_rule(rule: ElementTree.Element, new_id: Callable[[], str]) -> Lifecycl
         noncurrent_kept=noncurrent_kept,
         abort_days=abort_days,
     )
+
+
+def _remove_unset_date(rule: ElementTree.Element) -> None:
+    """Remove the date by which MinIO's clients mean none. Taken as a date, it would be due."""
+    expiration = rule.find("Expiration")
+    date = None if expiration is None else expiration.find("Date")
+    if expiration is None or date is None or not (date.text or "").strip().startswith(_UNSET_DATE):
+        return
+    expiration.remove(date)
+    if len(expiration) == 0:
+        rule.remove(expiration)
+    if _ACTIONS.isdisjoint(child.tag for child in rule):
+        raise invalid_argument(
+            f"The Date {_UNSET_DATE} means no date, so the rule has no action. Give it Days or "
+            "another Date, or remove the rule."
+        )
 
 
 def _read_filter(rule: ElementTree.Element) -> Filter:

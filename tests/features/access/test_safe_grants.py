@@ -139,7 +139,9 @@ def test_apply_returns_an_id_if_the_file_covers_its_buckets(store, buckets, gran
     restore_buckets(store, "one", "two")
     text = f"buckets: {{{buckets}}}\nkeys: {{gone: {{secret_env: APP_SECRET, read: [{grants}]}}}}"
     result = store.dynamo("apply -", text, APP_SECRET=SECRET)
-    assert result.exit_code == (0 if is_created else 1), result.output
+    is_wider = is_created and bool(grants)  # The declared reader owns these buckets again.
+    assert result.exit_code == (0 if is_created and not is_wider else 1), result.output
+    assert ("because it has owner two/" in result.output) == is_wider
     assert ("regain what the bucket two allows" in result.output) == is_created
     assert store.s3("GET", "/two", token=f"gone.{SECRET}").status == (200 if is_created else 403)
 

@@ -56,3 +56,120 @@ def test_an_error_has_its_own_status() -> None:
     assert app.cluster.dynamo("apply --export --check").exit_code == 2
     app.cluster.is_reachable = False
     check(app, PLAIN, 1, "--wait 0")
+
+
+def assert_differs(app: Application, text: str, words: str) -> None:
+    """No mode reports a match, and none removes what the file does not name."""
+    for options, status in (("--check", 10), ("--dry-run", 1), ("--strict", 1), ("", 1)):
+        output = app.apply(text, options, status).output
+        assert app.fill(words) in output
+        assert "matches the file" not in output
+        assert list_writes(app.cluster) == []
+    check(app, app.run("apply --export").stdout, 0)
+
+
+def make_policy(action: str, **principal: object) -> str:
+    statement = {"Effect": "Allow", "Action": f"s3:{action}", "Resource": "*", **principal}
+    return json.dumps({"Statement": [statement]})
+
+
+def bucket(settings: str) -> str:
+    return f"buckets: {{BUCKET: {{{settings}}}}}\n"
+
+
+@pytest.mark.parametrize(
+    ("level", "action"), [("no", "GetObject"), ("read", "ListBucket"), ("list", "PutObject")]
+)
+def test_a_policy_that_is_more_public_than_the_file_is_a_difference(level, action) -> None:
+    app = Application(CommandedS3Cluster(1))
+    policy = make_policy(action, Principal="*")
+    app.apply(bucket(f"public: {level}, policy: {policy}"))
+    assert_differs(app, bucket(f"public: {level}"), "Declare it, or write `policy: none`.")
+    assert "1 change made." in app.apply(bucket(f"public: {level}, max: 1GB"), status=1).stderr
+    app.assert_matches(bucket(f"public: {level}, policy: {policy}"))
+    app.apply(bucket(f"public: {level}, policy: none"))
+
+
+def test_a_policy_within_the_declared_level_or_under_a_block_is_no_difference() -> None:
+    app = Application(CommandedS3Cluster(1))
+    app.apply(bucket(f"public: read, policy: {make_policy('GetObject', Principal='*')}"))
+    check(app, bucket("public: read"), 0)
+    app.apply(bucket("public: no, public_access_block: true"))
+
+
+@pytest.mark.parametrize(
+    ("level", "acl"),
+    [("no", "public-read"), ("read", "public-read"), ("list", "public-read-write")],
+)
+def test_an_acl_that_is_more_public_than_the_file_is_a_difference(level, acl) -> None:
+    app = Application(CommandedS3Cluster(1))
+    app.apply(bucket(f"public: {level}"))
+    assert app.cluster.s3("PUT", app.fill("/BUCKET?acl"), x_amz_acl=acl).status == 200
+    assert_differs(app, bucket(f"public: {level}"), "IgnorePublicAcls")
+    if acl == "public-read":
+        app.apply(bucket("public: list"))
+    app.apply(bucket(f"public: {level}, public_access_block: {{IgnorePublicAcls: true}}"))
+
+
+def test_no_bucket_is_private_while_access_is_open() -> None:
+    app = Application(CommandedS3Cluster(1, access="open"))
+    app.apply(bucket(""))
+    assert_differs(app, bucket("public: no"), "`access: keys`")
+
+
+@pytest.mark.parametrize(
+    ("declared", "grant"),
+    [
+        ("read: [BUCKET]", "owner BUCKET"),
+        ("read: [BUCKET]", "write *"),
+        ("read: ['*']", "write BUCKET/a/"),
+        ("write: [BUCKET]", "owner BUCKET"),
+    ],
+)
+def test_a_wider_grant_is_a_difference(declared, grant) -> None:
+    app = Application(CommandedS3Cluster(1))
+    text = PLAIN.replace("read: [BUCKET]", declared)
+    app.apply(text)
+    right, place = grant.split()
+    app.apply(f"keys: {{KEY: {{{right}: ['{place}']}}}}")
+    assert_differs(app, text, f"because it has {grant}")
+    app.apply(text.replace(declared, f"{declared}, {right}: []"))
+
+
+def test_a_reader_that_has_created_its_bucket_is_a_difference() -> None:
+    app = Application(CommandedS3Cluster(1))
+    app.apply("keys: {KEY: {secret_env: APP_SECRET, create_buckets: true}}")
+    assert app.can("PUT", "/BUCKET")
+    app.apply(PLAIN, status=1)
+    assert_differs(app, PLAIN, "That cannot be removed")
+    app.assert_matches(PLAIN.replace("read:", "owner: [BUCKET], read:"))
+
+
+@pytest.mark.parametrize("holder", ["key", "bucket"])
+def test_an_undeclared_policy_that_lets_a_reader_write_is_a_difference(holder) -> None:
+    app = Application(CommandedS3Cluster(1))
+    app.apply(PLAIN)
+    command = "key policy KEY -" if holder == "key" else "bucket policy BUCKET -"
+    principal = {} if holder == "key" else {"Principal": {"AWS": app.key}}
+    app.run(command, make_policy("GetObject", **principal))
+    check(app, PLAIN, 0)
+    app.run(command, make_policy("PutObject", **principal))
+    assert_differs(app, PLAIN, "policy lets it write BUCKET/.")
+
+
+@pytest.mark.parametrize(
+    ("settings", "declared"),
+    [
+        ({"expiry": [{"days": 1}]}, "lifecycle: none"),
+        ({"old_versions": {"days": 1}}, "keep_old: 1d"),
+    ],
+)
+def test_a_strict_run_sees_undeclared_expiry(settings, declared) -> None:
+    app = Application(CommandedS3Cluster(1))
+    text = bucket("versioning: on")
+    app.apply(text)
+    assert app.cluster.rest("PUT", app.fill("/v1/buckets/BUCKET/settings"), settings).status == 200
+    assert "add --strict" in check(app, text, 0)
+    assert "Lifecycle rules that the file does not name" in check(app, text, 10, "--strict")
+    app.apply(text, "--strict", 1)
+    app.apply(bucket(f"versioning: on, {declared}"), "--strict")

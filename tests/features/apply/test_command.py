@@ -161,7 +161,7 @@ def test_rotation_stays_and_the_advice_restores_the_match(app) -> None:
     app.apply("keys: {KEY: {write: [BUCKET]}}")
     assert app.can("PUT", "/BUCKET/x", "the-newer-secret")
     app.run(re.findall("`dynamo (.*)`", result.stderr)[0] + " --yes", SECRET)
-    app.assert_matches(PLAIN)
+    app.assert_matches(PLAIN.replace("read:", "write: [BUCKET], read:"))
 
 
 def test_list_of_grants_is_complete_only_for_the_buckets_of_the_file(app) -> None:
@@ -170,7 +170,7 @@ def test_list_of_grants_is_complete_only_for_the_buckets_of_the_file(app) -> Non
     app.run(
         "key allow KEY --read '*' --read BUCKET/a --read BUCKET-other --write BUCKET --raw-prefix"
     )
-    result = app.apply(PLAIN.replace("[BUCKET]", "[BUCKET/a, {raw_prefix: BUCKET/b c&d}]"))
+    result = app.apply(PLAIN.replace("[BUCKET]", "[BUCKET/a, {raw_prefix: BUCKET/b c&d}]"), "", 1)
     assert app.grants() == [
         *("read BUCKET-other/", "read BUCKET/a", "read BUCKET/b c&d", "write BUCKET/")
     ]
@@ -349,13 +349,13 @@ def test_command_does_not_import_twisted() -> None:
 def test_settings_that_override_public_are_named(app) -> None:
     app.apply("buckets: {BUCKET: }")
     assert app.cluster.s3("PUT", app.fill("/BUCKET?acl"), x_amz_acl="public-read").status == 200
-    assert "still gives anonymous" in app.apply("buckets: {BUCKET: {public: no}}").stderr
+    assert "still gives anonymous" in app.apply("buckets: {BUCKET: {public: no}}", "", 1).stderr
     block = (
         b"<PublicAccessBlockConfiguration><BlockPublicPolicy>true</BlockPublicPolicy>"
         b"<RestrictPublicBuckets>true</RestrictPublicBuckets></PublicAccessBlockConfiguration>"
     )
     assert app.cluster.s3("PUT", app.fill("/BUCKET?publicAccessBlock"), block).status == 200
-    assert "`public` has no effect" in app.apply("buckets: {BUCKET: {public: read}}").stderr
+    assert "`public` has no effect" in app.apply("buckets: {BUCKET: {public: list}}").stderr
     statement = '{Effect: Allow, Principal: "*", Action: "s3:GetObject", Resource: "*"}'
     text = f"buckets: {{BUCKET: {{policy: {{Statement: [{statement}]}}}}}}"
     assert "public access block" in app.apply(text, status=1).stderr

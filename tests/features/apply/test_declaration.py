@@ -154,6 +154,9 @@ MISTAKES = [
     (key("expires: 2031-02-31"), 3, "valid date"),
     (key("revoked:"), 3, "needs a single value"),
     (rule("Expiration: {Days: 1}", "Filter:", "  Prefix:"), 9, "Prefix is empty"),
+    (rule("Expiration: {Days: 1}", "Filter:", "  Prefix: #recycle/"), 9, "start of a comment"),
+    (rule("Expiration: {Days: 1}", "Filter: {Prefix: #recycle/}"), 8, "start of a comment"),
+    (rule("ID: typed", "Expiration: {Days: 1}"), 6, "Filter or a Prefix"),
     (rule("Expiration: {Days: 1}", "Filter: logs/"), 8, "wrong kind"),
     (rule("Expiration: {Days: 1}", 'Filter: ""'), 8, "Filter is empty"),
     (rule("Expiration: {Days: 1}", "Filter: {Tags: []}"), 8, "Tags is empty"),
@@ -204,6 +207,21 @@ def test_expansion_of_aliases_is_limited(monkeypatch) -> None:
     text = "a0: &a0 []\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n in range(60))
     with pytest.raises(FileError, match="more than 1,000 values"):
         parse(text)
+
+
+@pytest.mark.parametrize("value", ["%s", "{? %s : b}"])
+def test_expansion_of_a_long_value_is_limited(value) -> None:
+    text = f"x-a: &a {value % ('x' * 20_000)}\nx-b: &b [{'*a, ' * 300}]\nx-c: [{'*b, ' * 300}]"
+    with pytest.raises(FileError, match="aliases expanded, the file has more than 33,554,432"):
+        parse(text)
+
+
+def test_rule_for_all_files_is_read_as_mc_exports_it() -> None:
+    exported = {"Expiration": {"Days": 7}, "ID": "all", "Status": "Enabled"}
+    text = json.dumps({"Rules": [exported]})
+    for value in (text, f"'{text}'"):
+        (entry,) = parse(bucket(f"lifecycle: {value}")).buckets.values()
+        assert entry.settings["lifecycle"] == {"Rules": [exported | {"Filter": {}}]}
 
 
 _texts = st.text(st.characters(codec="utf-8", exclude_characters="$<"), max_size=6)

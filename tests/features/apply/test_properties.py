@@ -173,7 +173,7 @@ def test_run_does_what_its_dry_run_has_foreseen(first, second, option) -> None:
     run = store.apply(second, f"--json {option}")
     event(f"exit status {run.exit_code}")
     assert run.exit_code == dry_run.exit_code, run.output
-    if run.exit_code:
+    if run.exit_code and "The cluster still differs" not in run.output:
         assert list_writes(store) == []
     else:
         assert json.loads(run.stdout)["changes"] == json.loads(dry_run.stdout)["changes"]

@@ -53,3 +53,16 @@ def test_an_expiration_needs_exactly_one_element(expiration, says) -> None:
     rule = f"<Rule><Status>Enabled</Status><Filter/><Expiration>{expiration}</Expiration></Rule>"
     with pytest.raises(DynamoError, match=says):
         read_rules(ElementTree.fromstring(f"<Rules>{rule}</Rules>"), lambda: "id")
+
+
+def test_the_date_that_means_none_to_minio_deletes_nothing() -> None:
+    unset = {"Date": "0001-01-01T00:00:00Z"}
+    rule = {"ID": "x", "Status": "Enabled", "Filter": {}}
+    for actions in (
+        {"Expiration": {"Days": 7}},
+        {"NoncurrentVersionExpiration": {"NoncurrentDays": 3}},
+    ):
+        exported = rule | actions | {"Expiration": actions.get("Expiration", {}) | unset}
+        assert rules_to_json(rules_from_json({"Rules": [exported]})) == {"Rules": [rule | actions]}
+    with pytest.raises(DynamoError, match="0001-01-01 means no date"):
+        rules_from_json({"Rules": [rule | {"Expiration": unset}]})

@@ -50,11 +50,14 @@ def describe_anonymous_access(name: str, properties: BucketProperties) -> Anonym
     )
 
 
-def can_policy_admit_anonymous(name: str, policy: str, *, is_restricted: bool) -> bool:
-    """`is_restricted` is the flag `restrict_public_buckets` of the public access block."""
+def list_policy_activities(name: str, policy: str, *, is_restricted: bool) -> set[str]:
+    """Return what a policy alone may allow anonymous clients.
+
+    `is_restricted` is the flag `restrict_public_buckets` of the public access block.
+    """
     block = msgspec.json.encode(PublicAccessBlock(restrict_public_buckets=is_restricted)).decode()
     properties = BucketProperties().with_documents(0, {POLICY: policy, BLOCK: block})
-    return bool(describe_anonymous_access(name, properties).activities)
+    return set(describe_anonymous_access(name, properties).activities)
 
 
 def as_bucket(name: str, properties: BucketProperties) -> Bucket:

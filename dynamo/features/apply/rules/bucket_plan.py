@@ -65,7 +65,7 @@ def plan_bucket(plan: Plan, bucket: Entry, state: State, force: bool) -> None:
     plan.blockers += _check_versioning(bucket, current, result)
     plan.warnings += _review_steps(bucket, state, steps)
     plan.warnings += _review_omissions(bucket, current, result)
-    plan.warnings += review_public_access(bucket, result, state)
+    review_public_access(plan, bucket, result, state)
 
 
 def note_refusal(step: Step, reason: str, subject: str = "") -> Note:

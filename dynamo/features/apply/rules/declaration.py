@@ -200,12 +200,14 @@ def _read_bucket(bucket: Value, read_file: FileReader) -> Entry:
         return document
 
     _check_bucket_name(bucket.name, bucket)
-    parsers = {
+    fields = bucket.fields([*BUCKET_SETTINGS, *(f"{name}_file" for name in _BUCKET_DOCUMENTS)])
+    rule_values = fields["lifecycle"].walk() if "lifecycle" in fields else ()
+    is_json = all(value.is_quoted for value in rule_values if value.name == "Status")
+    parsers: dict[str, Callable[[Any], Any]] = {
         "cors": documents.parse_cors,
-        "lifecycle": documents.parse_lifecycle,
+        "lifecycle": partial(documents.parse_lifecycle, is_json=is_json),
         "policy": parse_policy,
     }
-    fields = bucket.fields([*BUCKET_SETTINGS, *(f"{name}_file" for name in _BUCKET_DOCUMENTS)])
     settings = _read_options(fields, _BUCKET_OPTIONS)
     settings |= _read_documents(fields, parsers, read_file)
     settings |= {name: _read_mapping(bucket, fields[name]) for name in READERS if name in fields}

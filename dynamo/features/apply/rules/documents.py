@@ -89,8 +89,20 @@ def format_cors(rules: list[Any]) -> Any:
     return json.loads(msgspec.json.encode(_AwsCors([_AwsCorsRule(*rule) for rule in values])))
 
 
-def parse_lifecycle(document: Any) -> list[LifecycleRule]:
-    return rules_from_json(document if isinstance(document, dict) else {"Rules": document})
+def parse_lifecycle(document: Any, *, is_json: bool) -> list[LifecycleRule]:
+    """Parse lifecycle rules. `mc ilm export` prints those for all files without a Filter.
+
+    In YAML, or without an ID, a person has written the rule, and may have forgotten its Filter.
+    """
+
+    def add_filter(rule: Any) -> Any:
+        is_exported = isinstance(rule, dict) and "ID" in rule and "Prefix" not in rule
+        return {"Filter": {}, **rule} if is_exported else rule
+
+    document = document if isinstance(document, dict) else {"Rules": document}
+    if is_json and isinstance(document.get("Rules"), list):
+        document = document | {"Rules": list(map(add_filter, document["Rules"]))}
+    return rules_from_json(document)
 
 
 def parse_key_policy(document: Any) -> Any:

@@ -34,6 +34,9 @@ from dynamo.text.phrases import escape_control_chars, render_names
 
 _LINE_CHARS = 100
 
+_LIMITS = {"write": 1, "read": 2, "public": 2}
+"""The settings that are in force only if all that allows more is declared, widest first."""
+
 
 @attrs.frozen
 class Export:
@@ -104,10 +107,11 @@ class _Exporter:
         if self._is_faithful(section, name, fields):
             return fields, []
         selection: dict[str, Any] = {}
-        for setting, value in fields.items():
-            if self._is_faithful(section, name, selection | {setting: value}):
-                selection[setting] = value
-        return selection, [setting for setting in fields if setting not in selection]
+        for setting in sorted(fields, key=lambda setting: _LIMITS.get(setting, 0)):
+            if self._is_faithful(section, name, selection | {setting: fields[setting]}):
+                selection[setting] = fields[setting]
+        omissions = [setting for setting in fields if setting not in selection]
+        return {setting: fields[setting] for setting in fields if setting in selection}, omissions
 
     def _is_faithful(self, section: str, name: str, fields: Json) -> bool:
         """Return True if an entry is read back, and then changes nothing."""
@@ -118,7 +122,7 @@ class _Exporter:
         keys = {name: self.state.keys[name]} if section == "keys" else {}
         plan = make_plan(declaration, attrs.evolve(self.state, keys=keys), force=False)
         is_named = name in declaration.buckets or name in declaration.keys
-        return is_named and not (plan.steps or plan.blockers or plan.skipped_keys)
+        return is_named and not (plan.steps or plan.blockers or plan.unmet)
 
 
 def _format_bucket(name: str, bucket: Json) -> Json:

@@ -3,7 +3,7 @@
 from collections.abc import Collection
 from fnmatch import fnmatchcase
 
-from dynamo.features.access.rules.bucket_policy import parse_identity_policy
+from dynamo.features.access.rules.bucket_policy import check_new_dates, parse_identity_policy
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.apply.rules.documents import encode_policy, parse_key_policy
 from dynamo.features.apply.rules.state import Json
@@ -50,7 +50,7 @@ def can_allow(policy: Json | None, buckets: Collection[str]) -> bool:
 
 def _make_storable(policy: Json) -> Json:
     try:
-        parse_key_policy(policy)
+        check_new_dates(parse_identity_policy(encode_policy(parse_key_policy(policy))))
     except PolicyError:
-        return SUSPENSION  # Together, the statements exceed a limit.
+        return SUSPENSION  # Together, the statements exceed a limit, or an old one is refused.
     return policy

@@ -36,6 +36,7 @@ from dynamo.features.apply.rules.steps import (
     Step,
     make_path,
 )
+from dynamo.features.apply.rules.wider_access import find_exceeded_grant
 from dynamo.text.phrases import render_names
 
 _OWNERSHIP = (
@@ -157,14 +158,15 @@ class KeyPlanner:
             if existing.get(name) and name not in key.settings
         ]
         for grant in (grant for grant in old_grants if grant not in new_grants):
-            if grant.right == "owner" and self.state.creators.get(grant.bucket) == key.name:
-                extras.append(f"{grant} ({_OWNERSHIP})")
-            elif is_covered(key, grant, self.named_buckets):
+            is_fixed = grant.right == "owner" and self.state.creators.get(grant.bucket) == key.name
+            if not is_fixed and is_covered(key, grant, self.named_buckets):
                 is_early = grant.bucket == ALL_BUCKETS and self.new_buckets
                 phase = Phase.REVOCATIONS if is_early else Phase.RESTRICTIONS
                 plan.steps.append(_change_grant(phase, key, "disallow", grant))
+            elif declared := find_exceeded_grant(key, grant):
+                plan.differences.append(_note_wider_grant(key, declared, grant, is_fixed=is_fixed))
             else:
-                extras.append(str(grant))
+                extras.append(f"{grant} ({_OWNERSHIP})" if is_fixed else str(grant))
         for grant in new_grants:
             if grant not in old_grants:
                 _plan_new_grant(plan, key, grant)
@@ -175,6 +177,16 @@ class KeyPlanner:
             if any(grant in extras for grant in map(str, old_grants)):
                 message += f" `dynamo key disallow {quote(key.name)} BUCKET` removes grants."
             plan.warnings.append(Note(key.source.line, message))
+
+
+def _note_wider_grant(key: Entry, declared: Grant, grant: Grant, *, is_fixed: bool) -> Note:
+    advice = f"Add that to `{grant.right}`, or write `{grant.right}: []` to remove all such grants."
+    if is_fixed:
+        advice = f"That cannot be removed: {_OWNERSHIP}. Add it to `owner`, or use another key."
+    elif grant.right in key.settings:
+        advice = f"Add that to `{grant.right}`, or add the bucket to `buckets` to remove it."
+    message = f"The key {key.name} may do more than {declared}, because it has {grant}."
+    return Note(key.line_of(declared.right), f"{message} {advice}")
 
 
 def _plan_observe(key: Entry, existing: Json) -> Iterator[Step]:

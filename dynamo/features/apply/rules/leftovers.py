@@ -1,9 +1,12 @@
-"""Warns of what stays public or valid although the file does not name it."""
+"""Reports what stays public, valid or in effect although the file does not name it."""
 
 from collections.abc import Iterator, Sequence
 from shlex import quote
 
-from dynamo.features.access.rules.anonymous_access import can_policy_admit_anonymous
+from dynamo.features.access.rules.anonymous_access import (
+    describe_anonymous_access,
+    list_policy_activities,
+)
 from dynamo.features.access.rules.bucket_rules import ACL
 from dynamo.features.access.rules.service_accounts import (
     format_accounts,
@@ -11,37 +14,90 @@ from dynamo.features.access.rules.service_accounts import (
     list_service_accounts,
 )
 from dynamo.features.apply.rules.declaration import Declaration, Entry
-from dynamo.features.apply.rules.state import Json, State
-from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Phase, Step, make_path
+from dynamo.features.apply.rules.state import Json, State, has_public_policy
+from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Phase, Plan, Step, make_path
+from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.settings import label_of
 from dynamo.text.phrases import format_access_key, render_names
 
 
-def review_public_access(bucket: Entry, result: Json, state: State) -> Iterator[Note]:
+def review_public_access(plan: Plan, bucket: Entry, result: Json, state: State) -> None:
     """Compare a bucket's entry with the anonymous access that it has after the run."""
     name = bucket.name
     declared = bucket.settings
     line = bucket.line_of("public")
-    is_restricted = result["public_blocked"]
-    has_open_policy = can_policy_admit_anonymous(
-        name, result.get("policy") or "", is_restricted=is_restricted
-    )
-    ignores_acl = (result.get("public_access_block") or {}).get("ignore_public_acls")
-    has_open_acl = name in state.survey.public_acls and not ignores_acl
-    if result["public"] and "public" not in declared and not is_restricted:
+    if result["public"] and "public" not in declared and not result["public_blocked"]:
         message = f"{name} stays public. Write `public: no`, or `public: {result['public']}`."
-        yield Note(line, message)
-    if has_open_policy and ("policy" not in declared or declared.get("public", "") is None):
-        advice = "" if "policy" in declared else " Declare it, or write `policy: none`."
-        yield Note(
-            line, f"The public policy of {name} still gives anonymous clients access.{advice}"
-        )
-    if has_open_acl:
+        plan.warnings.append(Note(line, message))
+    if state.is_open and declared.get("public", "") is None:
+        message = f"Everybody can use {name} until you set `access: keys` on all nodes."
+        plan.differences.append(Note(line, message))
+    _review_public_policy(plan, bucket, result)
+    ignores_acl = (result.get("public_access_block") or {}).get("ignore_public_acls")
+    if name in state.survey.public_acls and not ignores_acl:
         advice = "To end that, write `public_access_block: {IgnorePublicAcls: true}`."
-        yield Note(
-            line,
-            f"The public ACL of {name} still gives anonymous clients or all keys access. {advice}",
-        )
+        message = f"The public ACL of {name} still gives anonymous clients or all keys access."
+        notes = plan.differences if _is_acl_wider(bucket, state) else plan.warnings
+        notes.append(Note(line, f"{message} {advice}"))
+
+
+def _review_public_policy(plan: Plan, bucket: Entry, result: Json) -> None:
+    declared = bucket.settings
+    line = bucket.line_of("public")
+    if not (activities := _list_policy_activities(bucket.name, result)):
+        return
+    message = f"The public policy of {bucket.name} still gives anonymous clients access."
+    if "policy" in declared:
+        if declared.get("public", "") is None:
+            plan.warnings.append(Note(line, message))
+        return
+    message += " Declare it, or write `policy: none`."
+    by_level = describe_anonymous_access(bucket.name, BucketProperties(public=result["public"]))
+    if "public" not in declared or activities <= {"see", *by_level.activities}:
+        plan.warnings.append(Note(line, message))
+        return
+    if has_public_policy(bucket.name, result) and not declared["public"]:
+        message += " `public_access_block: true` keeps it, but disables its Allow statements."
+    level = declared["public"] or "no"
+    plan.differences.append(Note(line, f"`public: {level}` is not in force. {message}"))
+
+
+def _list_policy_activities(name: str, bucket: Json) -> set[str]:
+    policy = bucket.get("policy") or ""
+    return list_policy_activities(name, policy, is_restricted=bucket["public_blocked"])
+
+
+def _is_acl_wider(bucket: Entry, state: State) -> bool:
+    """Return True if a bucket's public ACL allows more than its declared `public`."""
+    if bucket.settings.get("public") != "list":
+        return "public" in bucket.settings  # The least that such an ACL is used for is listing.
+    current = state.buckets.get(bucket.name, {})
+    changes = {"write", "configure"}.intersection(
+        current.get("anonymous_access", {}).get("activities", ())
+    )
+    return bool(changes and changes - _list_policy_activities(bucket.name, current))
+
+
+def review_expiry(declaration: Declaration, state: State) -> Iterator[Note]:
+    """Report the lifecycle rules that delete files or versions, and that the file does not name."""
+    for name, bucket in declaration.buckets.items():
+        if "lifecycle" in bucket.settings or name not in state.buckets:
+            continue
+        current = state.buckets[name]
+        rule_ids = []
+        for rule in current["lifecycle"]["Rules"]:
+            is_keep_old = "keep_old" in bucket.settings and rule["ID"] not in current["other_rules"]
+            deletes_versions = "NoncurrentVersionExpiration" in rule and not is_keep_old
+            deletes_files = rule.get("Expiration", {}).keys() & {"Days", "Date"}
+            if rule["Status"] == "Enabled" and (deletes_files or deletes_versions):
+                rule_ids.append(repr(rule["ID"]))
+        if rule_ids:
+            yield Note(
+                bucket.source.line,
+                f"Lifecycle rules that the file does not name delete files or old versions in "
+                f"{name}: {render_names(rule_ids)}. Declare them with `lifecycle` or `keep_old`, "
+                "or write `lifecycle: none`.",
+            )
 
 
 def review_shared_access(declaration: Declaration, state: State) -> Iterator[Note]:

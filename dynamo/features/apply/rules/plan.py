@@ -21,6 +21,7 @@ from dynamo.features.apply.rules.leftovers import (
 from dynamo.features.apply.rules.named_keys import resolve_key
 from dynamo.features.apply.rules.state import State
 from dynamo.features.apply.rules.steps import WHOLE_FILE, Note, Phase, Plan
+from dynamo.features.apply.rules.wider_access import review_undeclared_policies
 from dynamo.text.keys import is_session_arn
 
 
@@ -51,6 +52,7 @@ def make_plan(declaration: Declaration, state: State, *, force: bool) -> Plan:
     )
     for key in keys:
         planner.plan_key(plan, key)
+        plan.differences += review_undeclared_policies(key, declaration, state)
     plan.warnings += review_other_buckets(declaration, state)
     plan.warnings += review_service_accounts(keys, plan.steps, state)
     plan.warnings += review_other_keys(keys, state)

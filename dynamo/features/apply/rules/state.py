@@ -36,7 +36,7 @@ class State:
     """The API's error code for each declared key that cannot have its declared secret."""
 
     creators: Mapping[str, str] = attrs.field(factory=dict)
-    """The permanent owner of a bucket, for those whose ownership the file would remove."""
+    """The permanent owner of a bucket, where the file would remove or exclude an ownership."""
 
     named_keys: Mapping[str, list[str]] = attrs.field(factory=dict)
     """For an entry without a secret whose ID was never used, the other keys with that name.
@@ -67,7 +67,7 @@ def has_public_policy(name: str, bucket: Json) -> bool:
     try:
         return bool(bucket.get("policy")) and parse_policy(bucket["policy"], name).is_public
     except PolicyError:
-        return False  # With a policy that it cannot read, a node admits only the owner.
+        return False  # With a policy that it cannot read, a node admits no client.
 
 
 def read_key_policy(key: Json) -> Json | None:

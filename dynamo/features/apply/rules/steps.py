@@ -82,9 +82,18 @@ class Plan:
     """With any of these, no step may be taken."""
 
     skipped_keys: list[Note] = attrs.field(factory=list)
+
+    differences: list[Note] = attrs.field(factory=list)
+    """Where something undeclared, which no step removes, allows more than the file declares."""
+
     warnings: list[Note] = attrs.field(factory=list)
     retentions: list[RetentionChange] = attrs.field(factory=list)
     """The changes of a default retention, which may need a confirmation."""
+
+    @property
+    def unmet(self) -> list[Note]:
+        """What keeps the cluster from matching the file after all steps."""
+        return self.skipped_keys + self.differences
 
 
 def make_path(*segments: str) -> str:

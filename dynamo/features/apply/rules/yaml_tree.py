@@ -14,7 +14,11 @@ import attrs
 import yaml
 
 VALUES_MAX = 1_000_000
-"""Limits the expansion of aliases."""
+TEXT_BYTES_MAX = 32 * 1024 * 1024
+"""These limit the expansion of aliases."""
+
+_COMMENT = re.compile(r"[ \t]+#\S")
+_COMMENT_ADVICE = "YAML takes # as the start of a comment, so a value with it needs quotes."
 
 _LITERAL = re.compile("true|false|null|0|-?[1-9][0-9]{0,18}")
 _VARIABLE = re.compile(r"\$\{[A-Za-z_]\w*(\}|:?[-?])")
@@ -27,6 +31,7 @@ _SYNTAX_ADVICE = (
     (r"[\s\[,]\*", "A value that begins with * needs quotes, or an anchor (&) further up."),
     (r"^```", "This line is a Markdown code fence. Delete it."),
     (r"[\[{][^\"']*\$\{", "In brackets, a value with ${…} needs quotes."),
+    (r"[\[{][^\"'\]}]*\s#\S", _COMMENT_ADVICE),
 )
 
 
@@ -47,8 +52,12 @@ class Value:
     content: dict[str, Value] | list[Value] | str = attrs.field(repr=False)
     is_quoted: bool = False
 
+    is_commented_out: bool = False
+    """True if a comment such as `#recycle/` stands in place of the value."""
+
     def error(self, message: str) -> FileError:
-        return FileError(self.line, message)
+        advice = f" {_COMMENT_ADVICE}" if self.is_commented_out else ""
+        return FileError(self.line, message + advice)
 
     @property
     def is_blank(self) -> bool:
@@ -93,11 +102,28 @@ class Value:
         yield self
 
 
+@attrs.define
+class _Budget:
+    """Counts what a document has when its aliases are expanded."""
+
+    value_count: int = 0
+    text_bytes: int = 0
+
+    def spend(self, line: int, *, value_count: int = 0, text: str = "") -> None:
+        self.value_count += value_count
+        self.text_bytes += len(text.encode())
+        if self.value_count > VALUES_MAX:
+            raise FileError(line, f"The file has more than {VALUES_MAX:,} values. Split it.")
+        if self.text_bytes > TEXT_BYTES_MAX:
+            size = f"more than {TEXT_BYTES_MAX:,} bytes"
+            raise FileError(line, f"With its aliases expanded, the file has {size}. Split it.")
+
+
 def parse_tree(text: str) -> Value:
     """Parse a YAML document, with its aliases and merge keys resolved. Raises `FileError`."""
     try:
         root = yaml.compose(text, yaml.BaseLoader)
-        return _convert(root, "", 1, iter(range(VALUES_MAX))) if root else Value("", 1, "")
+        return _convert(root, "", 1, _Budget()) if root else Value("", 1, "")
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line if error.problem_mark else 0
         if error.context_mark and (error.problem_mark or error.context_mark).index >= len(text):
@@ -125,19 +151,24 @@ def _explain_syntax(lines: list[str], error_index: int) -> FileError:
     return FileError(error_index + 1, f"This is not valid YAML. {advice}")
 
 
-def _convert(node: yaml.Node, name: str, line: int, budget: Iterator[int]) -> Value:
-    if next(budget, None) is None:
-        raise FileError(line, f"The file has more than {VALUES_MAX:,} values. Split it.")
+def _convert(node: yaml.Node, name: str, line: int, budget: _Budget) -> Value:
+    budget.spend(line, value_count=1)
     if node.tag.rpartition(":")[2] not in ("str", "seq", "map"):
         raise FileError(line, "A value that begins with ! needs quotes.")
     if isinstance(node, yaml.ScalarNode):
-        return Value(name, line, _read_scalar(node), bool(node.style))
+        budget.spend(line, text=(text := _read_scalar(node)))
+        end = node.end_mark
+        is_commented_out = not (text or node.style) and _COMMENT.match(
+            end.buffer or "", end.pointer
+        )
+        return Value(name, line, text, bool(node.style), bool(is_commented_out))
     if isinstance(node, yaml.SequenceNode):
         items = [_convert(item, name, item.start_mark.line + 1, budget) for item in node.value]
         return Value(name, line, items)
     fields: dict[str, Value] = {}
     for key, child in node.value:
         key_name = _read_scalar(key)
+        budget.spend(line, text=key_name)
         value = _convert(child, key_name, key.start_mark.line + 1, budget)
         if key_name in fields:
             raise value.error(f"This key is a duplicate of line {fields[key_name].line}. Keep one.")
