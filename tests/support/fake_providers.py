@@ -50,7 +50,7 @@ class Call:
     @property
     def name(self) -> str:
         """The operation, such as "PUT", "PUT tagging" or "GET bucket versions"."""
-        words = ("uploads", "uploadId", "tagging", "versions", "versioning")
+        words = ("uploads", "uploadId", "tagging", "versions", "versioning", "encryption")
         return " ".join(
             [self.method, *["bucket"] * (not self.key), *filter(self.query.__contains__, words)]
         )
