@@ -58,7 +58,7 @@ def check_upgrade(session: Session, client: NodeClient, cluster: Json) -> Iterat
         "your own programs, but not to those for files.",
     )
     try:
-        yield from _check_buckets(client)
+        yield from _check_buckets(session)
     except Failure as failure:
         yield CheckResult("note", f"Buckets and mirrors were not checked. {failure.message}")
     if cluster["last_backup"]:
@@ -101,7 +101,10 @@ def _list_node_steps(client: NodeClient, name: str) -> Iterator[str]:
         yield "secret"
 
 
-def _check_buckets(client: NodeClient) -> Iterator[CheckResult]:
+def _check_buckets(session: Session) -> Iterator[CheckResult]:
+    if session.login.admin_token:  # A key of the login might not see all buckets.
+        session.login = session.login._replace(key="")
+    client = session.client()
     buckets = client.request("GET", "/v1/buckets").json()["buckets"]
     if names := [bucket["name"] for bucket in buckets if bucket["conflicts"] == "siblings"]:
         yield CheckResult(

@@ -51,6 +51,8 @@ _ADMIN_SEGMENTS = (
     "background",
     "keys",
     "room",
+    "codes",
+    "mirrors",
     "remotes",
     "webhooks",
     "secret",
@@ -108,7 +110,7 @@ def _is_admin_path(path: str) -> bool:
     return (
         any(segment in _ADMIN_SEGMENTS for segment in segments[:1])
         or segments in (["ring"], ["ring", "plan"])
-        or (segments[:1] == ["buckets"] and segments[2:3] in (["keys"], ["access"]))
+        or (segments[:1] == ["buckets"] and segments[2:3] in (["keys"], ["access"], ["deliveries"]))
     )
 
 

@@ -184,6 +184,10 @@ class NodeClient:
         response = self.request("GET", path, accept=accept)
         return response.json() if response.status == 200 else None
 
+    def prefers_key(self, path: str) -> bool:
+        """Return True if a request for `path` is first sent with an access key."""
+        return self._login.credentials(self._last_node, path)[:1] == [self._login.key]
+
     def fetch_cluster(self) -> NodeAnswer:
         """Fetch `/v1/cluster`, check the node's release, and cache the members for failover."""
         self.nodes.needs_members = False

@@ -12,5 +12,6 @@
 
 Parsers raise `ValueError` with a message that continues after the field and value, such as "is not
 a size; write it like 500MB or 1.5TiB". `phrases` and `json_text` format values for output,
-`commands` for a shell, and `systemd` for unit files. `redaction` hides secrets.
+`commands` for a shell, and `systemd` for unit files. `redaction` hides secrets, and `shortening`
+limits the length of messages.
 """

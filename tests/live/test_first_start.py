@@ -92,4 +92,4 @@ def test_one_command_adds_a_node_to_a_cluster_without_a_secret(
         "--set repair.rebuild_after=1h --set access=open"
     )
     other.leave_running(f"{invitation} --name n2", until="n2 has joined the cluster")
-    assert other.run("curl -s http://10.9.0.2:8001/v1/buckets") == '{"buckets":[]}'
+    assert other.run("curl -s http://10.9.0.2:8001/v1/buckets") == '{"buckets":[],"partial":false}'

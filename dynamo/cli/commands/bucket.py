@@ -15,6 +15,7 @@ from dynamo.cli.bucket_settings import describe_settings
 from dynamo.cli_support.change_warnings import print_warnings
 from dynamo.cli_support.command_aliases import AliasGroup
 from dynamo.cli_support.option_types import COUNT, DAYS, SIZE
+from dynamo.cli_support.partial_lists import is_partial, note_partial_buckets
 from dynamo.cli_support.path_arguments import STORED_PATH
 from dynamo.cli_support.session import (
     Session,
@@ -462,13 +463,19 @@ def list_buckets(session: Session, deleted: bool) -> None:
 def print_buckets(session: Session) -> None:
     client = session.client()
     response = client.request("GET", "/v1/buckets")
+    has_hidden = is_partial(client, "/v1/buckets", response)
     if session.as_json:
         session.print_response(response)
-        return
-    buckets = response.json()["buckets"]
-    if not buckets:
-        click.echo("There are no buckets. Create one with `dynamo bucket make NAME`.", err=True)
-        return
+    elif buckets := response.json()["buckets"]:
+        _print_bucket_table(session, client, buckets)
+    else:
+        absence = "Your key sees no buckets" if has_hidden else "There are no buckets"
+        click.echo(f"{absence}. Create one with `dynamo bucket make NAME`.", err=True)
+    if has_hidden:
+        note_partial_buckets()
+
+
+def _print_bucket_table(session: Session, client: NodeClient, buckets: list[Any]) -> None:
     is_exact = all(bucket.get("exact", True) for bucket in buckets)
     code_names = {
         c["bucket"]: codes.format_code(c) for c in codes.fetch_codes(client) if c["code"] != "off"

@@ -9,6 +9,7 @@ import click
 
 from dynamo.cli.path_lookup import resolve_final_dot, warn_of_unchecked_file
 from dynamo.cli.unfinished_uploads import find_uploads, measure_upload
+from dynamo.cli_support.partial_lists import is_partial, note_partial_buckets
 from dynamo.cli_support.path_arguments import (
     STORED_PATH,
     find_file,
@@ -45,9 +46,11 @@ def command(session: Session, place: str | None, versions: bool) -> None:
     while. The sizes in the table leave out replicas and unfinished uploads.
     """
     client = session.client()
+    fields: dict[str, int | None] = {}
     if place is None:
-        buckets = client.request("GET", "/v1/buckets").json()["buckets"]
-        paths = [StoredPath(bucket["name"], "") for bucket in buckets]
+        response = client.request("GET", "/v1/buckets")
+        fields["partial"] = is_partial(client, "/v1/buckets", response)
+        paths = [StoredPath(bucket["name"], "") for bucket in response.json()["buckets"]]
     else:
         paths = [resolve_final_dot(client, parse_path(place))]
     total = Counter[str]()
@@ -73,10 +76,17 @@ def command(session: Session, place: str | None, versions: bool) -> None:
             if path.key and not (total or uploads["uploads"]):
                 raise not_found_error(path)
     columns = _COLUMNS | _VERSION_COLUMNS if versions else _COLUMNS
-    fields = {name: None if uploads["unknown"] else uploads[name] for name in _UPLOAD_FIELDS}
-    _print_usage(session, folders, total, columns, fields if versions else {})
+    if versions:
+        fields |= {name: None if uploads["unknown"] else uploads[name] for name in _UPLOAD_FIELDS}
+    _print_usage(session, folders, total, columns, fields)
     for note in () if session.as_json else notes:
         click.echo(escape_control_chars(note), err=True)
+    _warn_of_omissions(total, has_hidden_buckets=bool(fields.get("partial")))
+
+
+def _warn_of_omissions(total: Counter[str], *, has_hidden_buckets: bool) -> None:
+    if has_hidden_buckets:
+        note_partial_buckets()
     if count := total["unreadable"]:
         warn(f"The sizes leave out {format_count(count, 'file')} that cannot be read now.")
     if count := total["conflicted"]:

@@ -22,6 +22,7 @@ from dynamo.client.deletion import BATCH_FILES, delete_files
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
+from dynamo.features.mirrors.commands.listing import read_mirrors_if_allowed
 from dynamo.text.phrases import escape_control_chars, format_count, render_names
 
 COUNTED_MAX = 10_000
@@ -178,11 +179,13 @@ def _cut(keys: Iterator[str], size: int) -> Iterator[list[str]]:
 
 def describe_affected_mirrors(client: NodeClient, folder: StoredPath) -> str:
     """Return a prompt suffix that lists the mirrors to which the deletes would propagate."""
-    listing = client.get_json_or_none("/v1/mirrors", (401, 403))
+    listing = read_mirrors_if_allowed(client, folder.bucket)
+    if listing.is_partial:
+        return ", and their copies in any mirror that you may not see"
     urls = {
         mirror["url"]
-        for mirror in (listing["mirrors"] if listing else ())
-        if mirror["bucket"] == folder.bucket and mirror["enabled"] and mirror["url"]
+        for mirror in listing.mirrors
+        if mirror["enabled"] and mirror["url"]
         if mirror["deletes"] or mirror.get("markers")
         if mirror["prefix"].startswith(folder.key) or folder.key.startswith(mirror["prefix"])
     }

@@ -10,11 +10,15 @@ from dynamo.features.feed.rules.changes import Change
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.ops.problems.rules.snapshot import Problem
 
+ERROR_CHARS_MAX = 1000
+"""The longest error in a status. It has room for a target's message and the advice after it."""
+
 
 class DeliveryFailed(Unavailable):
     """A failed delivery attempt. The message is shown to users, and must not contain secrets.
 
-    `is_down` means that the whole target is affected, so the worker backs off longer.
+    `is_down` means that the whole target is affected, or that it did not respond. The worker then
+    backs off longer, and blames a file only if others arrive meanwhile.
     """
 
     code = "delivery_failed"

@@ -66,7 +66,7 @@ def _format_row(delivery: Json, now: float) -> tuple[str, ...]:
     elif delivery["state"] == "sending" and delivery.get("deletes_wait_for"):
         state = "deletes wait"
     elif delivery["state"] == "sending" and has_only_refused(delivery):
-        state = "files rejected"
+        state = "files not sent" if delivery.get("was_down") else "files rejected"
     elif delivery["failing_since_ms"]:
         state += f" for {render_duration(now - delivery['failing_since_ms'] / 1000)}"
     is_known = delivery["state"] not in ("unknown", "unserved")
@@ -124,7 +124,8 @@ def _describe_failures(delivery: Json) -> Iterator[str]:
         yield f"The {_format_target(delivery)} {verb}: {delivery['last_error']}"
     if delivery["refused"]:
         count, examples = format_refused(delivery)
-        yield f"The {_format_target(delivery)} rejects {count} of {delivery['bucket']}: {examples}."
+        verb = "cannot send" if delivery.get("was_down") else "rejects"
+        yield f"The {_format_target(delivery)} {verb} {count} of {delivery['bucket']}: {examples}."
     if waiting_deletes := format_waiting_deletes(delivery):
         yield waiting_deletes
     if has_only_gap(delivery):

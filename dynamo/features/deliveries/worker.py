@@ -17,6 +17,7 @@ from dynamo.bounds import backoff
 from dynamo.errors import DynamoError
 from dynamo.features.deliveries.coroutine_group import CoroutineGroup
 from dynamo.features.deliveries.interfaces import (
+    ERROR_CHARS_MAX,
     AuditingSender,
     ChangeSender,
     DeliveryFailed,
@@ -31,6 +32,7 @@ from dynamo.features.feed.rules.changes import EVERYTHING, Change, ChangePage, P
 from dynamo.kernel.model.formats.versions import NULL
 from dynamo.log import make_logger
 from dynamo.runtime.locks import Semaphore
+from dynamo.text.shortening import shorten_message
 
 LONG_POLL_S = 60.0
 """Long-poll timeout for reading the feed."""
@@ -156,6 +158,7 @@ class DeliveryWorker:
         self._long_poll: Deferred[ChangePage] | None = None
         self._has_dropped = False
         """True if a rejected file was dropped from the backlog during this audit round."""
+        self._was_down = False
         self._work = CoroutineGroup()
         self._has_capacity: Deferred[None] | None = None
         """Fires when the backlog has capacity for the next page."""
@@ -229,6 +232,7 @@ class DeliveryWorker:
             is_unreadable=is_unreadable,
             refused=len(refused_keys),
             refused_keys=tuple(refused_keys[:EXAMPLE_KEYS_MAX]),
+            was_down=self._was_down,
             waiting_deletes=len(self._order),
             deletes_wait_for=tuple(blockers[:EXAMPLE_KEYS_MAX]),
             **fields,
@@ -411,7 +415,8 @@ class DeliveryWorker:
         progress.failing_since_ms = 0
         self._schedule_save()
 
-    def _count_failure(self, reason: str) -> None:
+    def _count_failure(self, reason: str, *, is_down: bool = False) -> None:
+        self._was_down = is_down
         self._scheduler.failed += 1
         self._progress.failed += 1
         self._progress.last_error = reason
@@ -447,7 +452,7 @@ class DeliveryWorker:
         )
         now = self._clock.seconds()
         capacity = self._retry_capacity()
-        self._count_failure(reason)
+        self._count_failure(reason, is_down=is_down)
         if backlog.fail(changes, now, is_down=is_down, capacity=capacity) or is_down:
             progress.failing_since_ms = progress.failing_since_ms or progress.last_error_ms
         if old_state != (backlog.checkpoint_blocker_count, progress.failing_since_ms, reason):
@@ -533,7 +538,7 @@ class DeliveryWorker:
     def _explain_error(self, error: BaseException | None) -> str:
         """Return a user-facing message for an error, and log it if it is unexpected."""
         if isinstance(error, DynamoError):
-            return str(error)[:500]
+            return shorten_message(str(error), ERROR_CHARS_MAX)
         reason = "This node had an unexpected error. Its log has the details."
         failures = (self._feed_failure, self._probe_failure, self._audit_failure)
         if reason not in self._progress.last_error + "".join(message for _, message in failures):

@@ -155,6 +155,9 @@ class _Codes(msgspec.Struct):
 
     buckets: list[_Code]
 
+    partial: bool
+    """True if there are others, which the client may not see."""
+
 
 class _Fragment(msgspec.Struct):
     """A fragment of a file."""
@@ -225,14 +228,16 @@ class ErasureCodingApi:
         read_query(request, NO_PARAMETERS)
         is_observer = request.access.is_observer
         if (max_age_s := read_max_age(request)) and is_observer:
-            return json_response(_Codes(await self._all_codes.get(max_age_s)))
+            return json_response(_Codes(await self._all_codes.get(max_age_s), partial=False))
+        all_buckets = await self._list_coded_buckets()
         buckets = [
             bucket
-            for bucket in await self._list_coded_buckets()
+            for bucket in all_buckets
             if is_observer or permissions_of(request).can_see_bucket(bucket)
         ]
         measures = request.header(b"prefer") != "return=minimal"
-        return json_response(_Codes(await self._describe_buckets(buckets, measures=measures)))
+        codes = await self._describe_buckets(buckets, measures=measures)
+        return json_response(_Codes(codes, partial=len(buckets) < len(all_buckets)))
 
     @app.route("/v1/buckets/<bucket>/code", methods=["GET"])
     @describe(

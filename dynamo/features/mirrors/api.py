@@ -13,6 +13,7 @@ from dynamo.features.access.permissions import access_of
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors.mismatches import Difference
 from dynamo.features.mirrors.remotes_api import BODY_BYTES_MAX, REMOTE_FAILED
+from dynamo.features.mirrors.replicator import ask_for_mirrors
 from dynamo.features.mirrors.rules.configuration import (
     Decision,
     MirrorRule,
@@ -38,6 +39,13 @@ from dynamo.rest.json_body import read_json
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 
 _ID_PARAMETER: ParameterTypes = {"mirror_id": documented(str, "The id of a mirror.")}
+_TARGET_HEADER: ParameterTypes = {
+    "X-Dynamo-Target-Has-Mirrors": documented(
+        bool,
+        "Whether the target bucket has mirrors of its own, which may go on copying to this bucket. "
+        "Absent if the target did not tell.",
+    )
+}
 _NO_MIRROR = OperationRefused("no_such_mirror", "The bucket has no such mirror.")
 
 
@@ -108,9 +116,12 @@ class _AddedMirror(_Mirror):
 
 
 class _Mirrors(msgspec.Struct):
-    """The mirrors of all buckets that the client owns."""
+    """The mirrors that the client may see."""
 
     mirrors: list[_Mirror]
+
+    partial: bool
+    """True if there are others, which the client may not see."""
 
 
 class _Difference(msgspec.Struct):
@@ -157,16 +168,22 @@ class MirrorsApi:
     @app.route("/v1/mirrors", methods=["GET"])
     @describe("Mirrors", needs="any key", balancing="repeat", responses={200: _Mirrors})
     async def list_mirrors(self, request: Request) -> HttpResponse:
-        """List the mirrors."""
+        """List the mirrors of the client's buckets. The admin and observers see all."""
         read_query(request, NO_PARAMETERS)
         access = access_of(request)
-        mirrors = [
-            _Mirror(**self._describe_mirror(bucket, mirror))
+        # An observer gets the addresses of targets only where `/v1/deliveries` is served.
+        sees_all = access.is_observer and (access.kind != "key" or request.is_on_operator_port)
+        all_mirrors = [
+            (bucket, mirror)
             for bucket in await self.mirrors.coordinator.list_buckets()
             for mirror in mirrors_of(bucket.properties)
-            if access.is_allowed("GetReplicationConfiguration", bucket.name)
         ]
-        return json_response(_Mirrors(mirrors))
+        mirrors = [
+            _Mirror(**self._describe_mirror(bucket, mirror))
+            for bucket, mirror in all_mirrors
+            if sees_all or access.is_allowed("GetReplicationConfiguration", bucket.name)
+        ]
+        return json_response(_Mirrors(mirrors, partial=len(mirrors) < len(all_mirrors)))
 
     @app.route("/v1/buckets/<bucket>/mirrors", methods=["POST"])
     @describe(
@@ -225,7 +242,7 @@ class MirrorsApi:
         needs="PutReplicationConfiguration",
         balancing="once",
         path=_ID_PARAMETER,
-        responses={204: ResponseSpec(description="The mirror was removed.")},
+        responses={204: ResponseSpec(None, "The mirror was removed.", _TARGET_HEADER)},
         errors=(_NO_MIRROR,),
     )
     async def remove_mirror(self, request: Request, bucket: str, mirror_id: str) -> HttpResponse:
@@ -249,7 +266,12 @@ class MirrorsApi:
             mirror.remote != removed_mirror.remote for mirror in remaining_mirrors
         ):
             await remotes.remove(removed_mirror.remote)
-        return HttpResponse(204, [])
+        has_mirrors = None
+        if remote is not None and remote.is_allowed_for(source, removed_mirror.bucket):
+            target = self.mirrors.open_bucket(remote, removed_mirror.bucket, removed_mirror.prefix)
+            has_mirrors = await ask_for_mirrors(target)
+        header = (b"X-Dynamo-Target-Has-Mirrors", b"true" if has_mirrors else b"false")
+        return HttpResponse(204, [] if has_mirrors is None else [header])
 
     @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>/resume", methods=["POST"])
     @describe(

@@ -5,8 +5,10 @@ from functools import partial
 
 import attrs
 import msgspec
+from twisted.internet.defer import Deferred
+from twisted.internet.defer import TimeoutError as DeferredTimeout
 
-from dynamo.errors import NotReady
+from dynamo.errors import DynamoError, NotReady
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import Encryption, default_key
 from dynamo.features.mirrors.fetch import TargetCopyImporter
@@ -46,6 +48,9 @@ BATCH_MAX = 50
 
 RECHECK_S = 30.0
 """Seconds for which the target's capabilities are cached."""
+
+ASK_TIMEOUT_S = 3.0
+"""How long the removal of a mirror waits for its target to tell whether it has mirrors."""
 
 SENDER_CHARS = 6
 """Number of characters of the source bucket's id that are stored in each copy's metadata."""
@@ -129,6 +134,16 @@ def _explain_refusal(greeting: Greeting, bucket_name: str) -> str:
         f"{warning} the access key owns it. Run on the target: "
         f"dynamo key allow KEY --owner {bucket_name}"
     )
+
+
+async def ask_for_mirrors(target: RemoteBucketClient) -> bool | None:
+    """Return whether the target bucket has mirrors now, or None if it does not tell in time."""
+    handshake = Deferred.fromCoroutine(send_handshake(target, RESOURCE))
+    try:
+        response = await handshake.addTimeout(ASK_TIMEOUT_S, target.clock)
+        return response is not None and _greeting_decoder.decode(response.body).has_mirrors
+    except DynamoError, DeferredTimeout, msgspec.MsgspecError, ValueError:
+        return None
 
 
 async def prepare_target(

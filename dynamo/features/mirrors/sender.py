@@ -81,6 +81,7 @@ class MirrorSender:
         await self._open_lock.run(self._open)
 
     def amend_status(self, status: DeliveryStatus) -> DeliveryStatus:
+        status = msgspec.structs.replace(status, target_has_mirrors=self.replicator.is_two_way)
         return self._audit.amend_status(self._read_facts(), status)
 
     def _read_facts(self) -> MirrorFacts:

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from dynamo.config.schema import KEEP_S
 from dynamo.errors import DynamoError, MissingChunks, NotReady
-from dynamo.features.deliveries.interfaces import DeliveryFailed
+from dynamo.features.deliveries.interfaces import ERROR_CHARS_MAX, DeliveryFailed
 from dynamo.features.encryption.service import Encryption, key_kind
 from dynamo.features.mirrors.mismatches import (
     Difference,
@@ -75,6 +75,7 @@ from dynamo.kernel.model.formats.versions import (
 )
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.runtime.outcomes import gather_in_batches
+from dynamo.text.shortening import shorten_message
 
 LONG_JOIN_PARTS = 1000
 """The number of parts from which the target may need longer than the usual timeout to join them."""
@@ -274,7 +275,9 @@ class ClusterSyncBatch:
             )
             (reply,) = await self.send_offers([replace(marker, meta={DELETE_MARKER: ""})])
             if reply.verdict not in ("has", "stored"):
-                raise DeliveryFailed(reply.reason[:500] or "The target refused a delete marker.")
+                raise DeliveryFailed(
+                    _shorten_reason(reply) or "The target refused a delete marker."
+                )
         for version_id in plan.erased_ids:
             await self.target.request("DELETE", file.key, {"versionId": version_id}, accept=(404,))
         self._record_mismatch(file.key, Mismatch("extra", is_repaired=True))
@@ -535,7 +538,7 @@ class ClusterSyncBatch:
             )
         # If these files counted as rejected, the deletes would no longer wait for them.
         if self.task == "follow" and all(reply.is_unavailable for reply in replies):
-            raise DeliveryFailed(replies[0].reason[:500], is_down=True)
+            raise DeliveryFailed(_shorten_reason(replies[0]), is_down=True)
         return replies
 
     def _record_mismatch(self, key: str, mismatch: Mismatch) -> None:
@@ -551,7 +554,8 @@ class ClusterSyncBatch:
         version = original.version
         if reply.verdict == "refused":
             self._record_mismatch(
-                original.key, mismatch_from_error(DeliveryFailed(reply.reason[:500]), version.size)
+                original.key,
+                mismatch_from_error(DeliveryFailed(_shorten_reason(reply)), version.size),
             )
         elif reply.verdict == "stored" and (reply.has_file or not version.deleted):
             difference: Difference = "extra" if version.deleted else "different"
@@ -570,3 +574,7 @@ def _would_replace_content(null: SourceVersion, reply: Reply) -> bool:
         return reply.is_yours or reply.stamp <= version.stamp
     is_restored = null.rank[0] < version.stamp  # As `null`, it would stay below the history.
     return reply.stamp < version.stamp and (reply.etag != version.etag or is_restored)
+
+
+def _shorten_reason(reply: Reply) -> str:
+    return shorten_message(reply.reason, ERROR_CHARS_MAX)

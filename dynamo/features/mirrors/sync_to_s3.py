@@ -65,6 +65,7 @@ from dynamo.features.tags.rules import TAGS, tags_of
 from dynamo.kernel.model.formats.versions import NULL, is_delete_marker
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.runtime.outcomes import gather_in_batches
+from dynamo.text.shortening import shorten_message
 
 ROUNDS_MAX = 4
 """Consecutive attempts to synchronize a changing file before it is deferred."""
@@ -265,7 +266,8 @@ class S3SyncBatch:
         if self._is_missing_encryption(original, head):
             return Mismatch("different", reason="The copy is not encrypted.")
         if names := differing_headers(original, head):
-            return Mismatch("partial", reason=f"These headers differ: {', '.join(names)}."[:500])
+            reason = shorten_message(f"These headers differ: {', '.join(names)}.", 500)
+            return Mismatch("partial", reason=reason)
         return None
 
     async def _sync_versions(

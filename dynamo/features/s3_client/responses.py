@@ -5,10 +5,13 @@ from collections.abc import Mapping
 from html import unescape
 from typing import NamedTuple
 
+from dynamo.text.shortening import shorten_message
+
 Headers = Mapping[bytes, bytes]
 """Headers by lower-case name."""
 
-_TEXT_CHARS_MAX = 300
+_TEXT_CHARS_MAX = 500
+_DECODED_BYTES_MAX = 4096
 
 _STATUS_OF_CODE = {
     "InternalError": 500,
@@ -101,5 +104,6 @@ def _find_text(body: bytes, name: bytes) -> str:
 
 
 def _make_printable(data: bytes) -> str:
-    text = unescape(data[:_TEXT_CHARS_MAX].decode("utf-8", "replace"))
-    return "".join(char if char.isprintable() else " " for char in text)
+    text = unescape(data[:_DECODED_BYTES_MAX].decode("utf-8", "replace"))
+    printable_text = "".join(char if char.isprintable() else " " for char in text)
+    return shorten_message(printable_text, _TEXT_CHARS_MAX)

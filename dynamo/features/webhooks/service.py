@@ -129,7 +129,7 @@ class WebhookClient:
         except ResponseTimeout as error:
             limit.on_timeout(ticket)
             advice = "If the receiver needs longer, raise the webhook's `timeout`."
-            raise DeliveryFailed(f"{error} {advice}") from None
+            raise DeliveryFailed(f"{error} {advice}", is_down=True) from None
         finally:
             limit.end(ticket)
             if limit.is_stuck(self._clock.seconds()):

@@ -99,6 +99,9 @@ class _BucketsJson(msgspec.Struct):
 
     buckets: list[_CountedBucketJson]
 
+    partial: bool
+    """True if there are others, which the client may not see."""
+
 
 @attrs.define(eq=False)
 class BucketsApi:
@@ -112,12 +115,14 @@ class BucketsApi:
         """List the buckets. The admin and observers see all of them."""
         read_query(request, NO_PARAMETERS)
         is_observer = request.access.is_observer
+        all_buckets = await self.coordinator.list_buckets()
         buckets = [
             bucket
-            for bucket in await self.coordinator.list_buckets()
+            for bucket in all_buckets
             if is_observer or permissions_of(request).can_see_bucket(bucket)
         ]
-        return json_response(_BucketsJson(await self._describe_buckets(request, buckets)))
+        descriptions = await self._describe_buckets(request, buckets)
+        return json_response(_BucketsJson(descriptions, partial=len(buckets) < len(all_buckets)))
 
     @app.route("/v1/buckets/<bucket>", methods=["PUT"])
     @describe(

@@ -439,7 +439,7 @@ def test_only_the_admin_names_a_remote_and_its_secret_is_never_shown():
     assert far["secret"] not in str([shown, here.cluster.up[0].buckets.states])
     stranger = here.make_key("stranger")
     others = {"Authorization": f"Bearer {stranger['id']}.{stranger['secret']}"}
-    assert here.call("GET", "/v1/mirrors", **others) == {"mirrors": []}
+    assert here.call("GET", "/v1/mirrors", **others) == {"mirrors": [], "partial": True}
     here.call("POST", "/v1/buckets/box/mirrors", {"remote": "far"}, 403, **others)
     assert there.ask("POST", "/box?dynamo-mirror", b"x").status == 403
 

@@ -16,13 +16,14 @@ import {foldersIn, mayMakeBuckets, owns, readPermissions, session} from "./sessi
 const SHOWN = 100;
 const MANY = 15;
 
-/** The buckets, sorted by name. `list` is null until loaded. */
-export const buckets = {list: null, error: "", begin: ""};
+/** The buckets, sorted by name. `list` is null until loaded. `isPartial` means that the user may not see others. */
+export const buckets = {list: null, isPartial: false, error: "", begin: ""};
 
 export async function loadBuckets() {
   try {
     const [told] = await Promise.all([get("v1/buckets"), readPermissions(), loadDeletedBuckets().catch(() => null)]);
     buckets.list = told.buckets;
+    buckets.isPartial = Boolean(told.partial);
     buckets.error = "";
   } catch (error) {
     buckets.error = error.message;
@@ -92,7 +93,7 @@ export function bucketTable() {
       <td class="number" data-label="Files">${bucket.exact || !bucket.objects ? "" : "about "}${count(bucket.objects)}</td><td class="number" data-label="Size">${bucket.exact || !bucket.bytes ? "" : "about "}${size(bucket.bytes)}</td>
       ${hasQuotas ? quota(bucket) : nothing}${isShared ? openTo(bucket) : nothing}
       <td class="number wide dim">${day(bucket.created)}</td></tr>`)}</tbody>
-  </table>${rest}${hasFileAcls ? html`<p class="dim table-note">A single file may also be public through its own S3 ACL.</p>` : nothing}`;
+  </table>${rest}${buckets.isPartial ? html`<p class="dim table-note">Only the buckets that you may see are listed.</p>` : nothing}${hasFileAcls ? html`<p class="dim table-note">A single file may also be public through its own S3 ACL.</p>` : nothing}`;
 }
 
 /** Describe what clients without a key may do in a bucket. Return "" if nothing, or if access control is off. */

@@ -122,11 +122,11 @@ function progress({state, waiting, has_more: hasMore, behind_s: behind, sent, la
 /** Return a sentence for each thing that is wrong. */
 function failures({state, failing_since_ms: failing, last_error: error, refused, refused_keys: keys, gap_ms: gap,
   has_more_refused: hasMore, missed_ms: missed, omissions, gap_keys: gapKeys, waiting_deletes: deletes,
-  deletes_wait_for: damaged}) {
+  deletes_wait_for: damaged, was_down: wasDown}) {
   return [
     failing && html`It has failed for ${since(failing)}, and is being retried. <bdi>${readable(error)}</bdi>`,
     state === "unserved" && "No node that is up knows this target.",
-    refused && html`The target rejects ${hasMore ? "more than " : ""}${files(refused)}: <bdi>${examples(keys, refused)}</bdi>. ${state === "failing" ? "" : readable(error)}`,
+    refused && html`The target ${wasDown ? "has not received" : "rejects"} ${hasMore ? "more than " : ""}${files(refused)}: <bdi>${examples(keys, refused)}</bdi>. ${state === "failing" ? "" : readable(error)}`,
     damaged?.length && html`${count(deletes)} ${deletes === 1 ? "delete waits" : "deletes wait"} for <bdi>${names(damaged.map(readable))}</bdi>, which this cluster cannot read.`,
     gapKeys?.length
       ? html`It may have missed deletes, such as of <bdi>${names(gapKeys.map(readable))}</bdi>. Compare both sides with <code>dynamo mirror verify</code>.`

@@ -164,7 +164,8 @@ export function removeMirror(name, changed, id) {
     title: "Remove the mirror?",
     button: "Remove mirror",
     isDangerous: true,
-    form: () => html`${describeMirror(mirror)}<p>Changes will no longer be copied. The copies there stay as they are.</p>`,
+    form: () => html`${describeMirror(mirror)}<p>Changes will no longer be copied. The copies there stay as they are.</p>
+      <p>If that store also mirrors to this bucket, it still copies its writes and deletes here, until you remove that mirror there.</p>`,
     save: () => send("DELETE", `${pathOf(name)}/mirrors/${encodeURIComponent(id)}`),
   } : nothingToDo("This mirror has been removed meanwhile.")));
 }

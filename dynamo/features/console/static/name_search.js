@@ -14,6 +14,7 @@ const MATCHES_MAX = 20;
  * @typedef {object} Search
  * @property {{bucket: string, key: string}[]} matches
  * @property {string[]} unfinished The buckets that were not searched to their end.
+ * @property {boolean} isPartial True if there are buckets that the user may not see.
  */
 
 /**
@@ -29,12 +30,12 @@ const ownFolderIn = bucket => /** @type {{prefix: string}[]} */ (foldersIn(bucke
  */
 export async function searchName(text) {
   const wanted = text.normalize().toLowerCase();
-  /** @type {{buckets: {name: string}[]}} */
-  const {buckets} = await get("v1/buckets");
+  /** @type {{buckets: {name: string}[], partial?: boolean}} */
+  const {buckets, partial} = await get("v1/buckets");
   // Buckets take turns, so that a large one cannot hide the others.
   const turns = buckets.map(({name}) => ({bucket: name, prefix: ownFolderIn(name), after: ""}));
   /** @type {Search} */
-  const {matches, unfinished} = {matches: [], unfinished: []};
+  const {matches, unfinished, isPartial} = {matches: [], unfinished: [], isPartial: Boolean(partial)};
   for (let requests = 0; requests < REQUESTS_MAX && matches.length < MATCHES_MAX; requests += 1) {
     const turn = turns.shift();
     if (!turn) break;
@@ -48,13 +49,14 @@ export async function searchName(text) {
     else if (!page || prefix) unfinished.push(bucket);
   }
   const cutOff = matches.splice(MATCHES_MAX);
-  return {matches, unfinished: [...new Set([...unfinished, ...[...turns, ...cutOff].map(({bucket}) => bucket)])]};
+  return {matches, isPartial, unfinished: [...new Set([...unfinished, ...[...turns, ...cutOff].map(({bucket}) => bucket)])]};
 }
 
 /** @param {Search} search */
-export const searchResult = ({matches, unfinished}) => html`<section class="card found-files">
+export const searchResult = ({matches, unfinished, isPartial}) => html`<section class="card found-files">
   ${matches.length ? html`<ul>${matches.map(({bucket, key}) => html`
     <li class="wrap"><a href=${whereIs(bucket, key)}><bdi>${readable(`${bucket}/${key}`)}</bdi></a></li>`)}</ul>` : html`<p>No file with this name was found.</p>`}
   ${unfinished.length ? html`<p class="notice">The search did not cover all of <bdi>${names(unfinished.map(readable))}</bdi>.</p>` : nothing}
+  ${isPartial ? html`<p class="dim">Only the buckets that you may see were searched.</p>` : nothing}
   <p class="dim">To go straight to a file, type its bucket, a slash and its whole name, such as photos/2026/cat.jpg.</p>
 </section>`;

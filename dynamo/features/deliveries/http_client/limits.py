@@ -148,7 +148,8 @@ class LimitedRequest(Protocol):
             timer.reset(min(remaining_s + duration_s, self.limits.response_timeout_s))
 
     def _on_timeout(self, seconds: float) -> None:
-        self._truncate_or_fail(ResponseTimeout(f"No response within {seconds:g} seconds."))
+        reason = f"No response within {seconds:g} seconds."
+        self._truncate_or_fail(ResponseTimeout(reason, is_down=True))
 
     def count_header_bytes(self, size: int) -> None:
         """Count received bytes, and abort if the response headers are too large."""
@@ -285,4 +286,4 @@ def connection_loss_error(reason: Failure) -> DeliveryFailed:
         return DeliveryFailed(
             "The TLS handshake failed. Check that the port serves https.", is_down=True
         )
-    return ConnectionClosedEarly("The connection was closed without a response.")
+    return ConnectionClosedEarly("The connection was closed without a response.", is_down=True)

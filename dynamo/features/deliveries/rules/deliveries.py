@@ -144,6 +144,13 @@ class DeliveryStatus(msgspec.Struct, frozen=True, kw_only=True):
     """Examples of the unreadable files that hold those deletes back, as `KEY` or
     `KEY (version ID)`."""
 
+    was_down: bool = False
+    """True if the last failure was that of the connection or of the whole target. The target may
+    then never have seen the files in `refused`."""
+
+    target_has_mirrors: bool = False
+    """True if a mirror's target bucket is known to have mirrors of its own, as in a pair."""
+
 
 def is_troubled(status: DeliveryStatus, now_ms: int) -> bool:
     """Return True if a delivery may need an operator's attention."""

@@ -181,7 +181,8 @@ def _describe_refusals(statuses: Statuses, messages: TargetMessages) -> ProblemT
     details = f"The target lacks {files}: {examples}. {_describe_error(statuses[0])}"
     if not any(status.deletes_wait_for for status in statuses):
         details += " All other files are sent."
-    return "rejects some files", details, messages.if_refusing
+    verb = "cannot send" if all(status.was_down for status in statuses) else "rejects"
+    return f"{verb} some files", details, messages.if_refusing
 
 
 def _describe_lag(statuses: Statuses, messages: TargetMessages) -> ProblemText:

@@ -13,10 +13,9 @@ from dynamo.cli_support.option_types import SECONDS
 from dynamo.cli_support.path_arguments import BUCKET_NAME, STORED_PATH, parse_path
 from dynamo.cli_support.session import Session, confirm, warn, with_cluster, with_yes_option
 from dynamo.cli_support.terminal import ProgressBar, print_table, print_text
-from dynamo.client.failure import EXIT_NOT_FOUND, Failure
-from dynamo.client.node_client import NodeClient, quote_segment
+from dynamo.client.failure import EXIT_DENIED, EXIT_NOT_FOUND, Failure
+from dynamo.client.node_client import NodeClient
 from dynamo.features.deliveries.rules.names import make_target_name
-from dynamo.features.deliveries.status_client import fetch_deliveries
 from dynamo.features.deliveries.status_table import (
     Json,
     format_refused,
@@ -25,6 +24,7 @@ from dynamo.features.deliveries.status_table import (
     has_only_refused,
     print_deliveries,
 )
+from dynamo.features.mirrors.commands.listing import read_mirrors, read_states
 from dynamo.features.mirrors.commands.remote import (
     KEY_VARIABLE,
     format_bandwidth,
@@ -60,6 +60,13 @@ _DELETE_MESSAGES = {
     "only markers": "Delete markers are copied too, but the target keeps deleted versions.",
     "not copied": "Deletes are not copied.",
 }
+_PARTIAL_NOTE = (
+    "This list is partial: it has only the mirrors that your key may see. The admin token and an "
+    "observer's key see all."
+)
+
+_Sample = tuple[Json, list[Json] | None]
+"""A mirror and its sampled differences, or None if the client may not compare its files."""
 
 
 @click.group(cls=AliasGroup)
@@ -112,7 +119,7 @@ def add(
             "--limit, --ca and --region require a URL. For a named remote, use `dynamo remote add`."
         )
     body: dict[str, Any] = {"remote": remote, "bucket": target_bucket, "prefix": source.key}
-    old_mirrors = {mirror["id"]: mirror for mirror in _read_mirrors(client, source.bucket)}
+    old_mirrors = {mirror["id"]: mirror for mirror in read_mirrors(client, source.bucket).mirrors}
     body |= {"deletes": _DELETES[deletes]} if deletes else {}
     response = client.request("POST", f"{source.bucket_url}/mirrors", body=body)
     new_mirror = response.json()
@@ -128,7 +135,7 @@ def add(
     elif new_mirror["loses_versions"]:
         message += " The target bucket is unversioned, so only current versions are copied."
     if new_mirror["id"] not in old_mirrors:
-        message += _describe_target_only(new_mirror, _sample_differences(client, new_mirror))
+        message += _describe_target_only(new_mirror, _sample_differences(client, new_mirror) or [])
     session.report_result(response, f"{message} `dynamo mirror ls` shows the progress.")
 
 
@@ -155,31 +162,42 @@ def _add_remote(client: NodeClient, remote: Json, only_for: str) -> str:
 def list_mirrors(session: Session, bucket: str) -> None:
     """List mirrors and their replication lag."""
     client = session.client()
-    mirrors = _read_mirrors(client, bucket)
-    states = _read_states(client, mirrors)
+    mirrors, is_partial = read_mirrors(client, bucket)
+    states = read_states(client, mirrors)
     if session.as_json:
         output = [{**mirror, "delivery": states.get(_delivery_key(mirror))} for mirror in mirrors]
-        click.echo(json.dumps({"mirrors": output}, ensure_ascii=False))
-    elif not mirrors:
+        click.echo(json.dumps({"mirrors": output, "partial": is_partial}, ensure_ascii=False))
+    elif mirrors:
+        _print_mirrors(mirrors, list(states.values()), session.timing.wall())
+    elif not is_partial:
         click.echo(
             "There are no mirrors. Create one with `dynamo mirror add BUCKET URL`.", err=True
         )
-    else:
-        rows = [
-            (
-                *(mirror["id"], f"{mirror['bucket']}/{mirror['prefix']}"),
-                (mirror["url"] or f"no remote {mirror['remote']}")
-                + " (off)" * (not mirror["enabled"]),
-                *(_format_delete_policy(mirror), format_bandwidth(mirror["bytes_per_second"])),
+    if is_partial:
+        click.echo(_PARTIAL_NOTE, err=True)
+
+
+def _print_mirrors(mirrors: list[Json], states: list[Json], now: float) -> None:
+    rows = [
+        (
+            *(mirror["id"], f"{mirror['bucket']}/{mirror['prefix']}"),
+            (mirror["url"] or f"no remote {mirror['remote']}") + " (off)" * (not mirror["enabled"]),
+            *(_format_delete_policy(mirror), format_bandwidth(mirror["bytes_per_second"])),
+        )
+        for mirror in mirrors
+    ]
+    print_table(("ID", "FILES", "COPIED TO", "DELETES", "LIMIT"), rows)
+    click.echo()
+    print_deliveries(states, now, everything=True)
+    for state in states:
+        if state["refused"] and state["state"] != "failing":
+            noun = "error" if state.get("was_down") else "rejection"
+            print_text(f"Last {noun} in {state['bucket']}: {state['last_error']}")
+        if state.get("target_has_mirrors"):
+            print_text(
+                f"{state['address']} has mirrors of its own, so it may also copy its writes and "
+                f"deletes to {state['bucket']}."
             )
-            for mirror in mirrors
-        ]
-        print_table(("ID", "FILES", "COPIED TO", "DELETES", "LIMIT"), rows)
-        click.echo()
-        print_deliveries(list(states.values()), session.timing.wall(), everything=True)
-        for state in states.values():
-            if state["refused"] and state["state"] != "failing":
-                print_text(f"Last rejection in {state['bucket']}: {state['last_error']}")
 
 
 @command.command("rm")
@@ -192,7 +210,28 @@ def remove(session: Session, bucket: str, mirror_id: str) -> None:
     mirror = _select_mirror(client, bucket, mirror_id)
     # A 409 means that an earlier attempt of this request already removed the mirror.
     response = client.request("DELETE", mirror_path(mirror), accept=(409,))
-    session.report_result(response, "The mirror was removed. Files on the target are kept.")
+    message = "The mirror was removed. Files on the target are kept."
+    has_mirrors = response.headers.get("X-Dynamo-Target-Has-Mirrors")
+    if has_mirrors != "false":
+        message += f" {_describe_other_direction(mirror, is_known=has_mirrors == 'true')}"
+    session.report_result(response, escape_control_chars(message))
+
+
+def _describe_other_direction(mirror: Json, *, is_known: bool) -> str:
+    """Say what goes on if the target of a removed mirror copies back, and how to end that."""
+    target = mirror["url"] or "the target"
+    effect = f"still copies its writes and deletes to {mirror['bucket']}"
+    if not is_known:
+        return (
+            f"It is unknown whether {target} replicates in the other direction. If so, it {effect} "
+            "until you end that there."
+        )
+    name = shlex.quote(target.rpartition("/")[2])
+    return (
+        f"But {target} has mirrors of its own. If one is the other direction of this pair, it "
+        f"{effect}. At that site, check `dynamo mirror ls {name}`, and run `dynamo mirror rm "
+        f"{name}`."
+    )
 
 
 @command.command("resume")
@@ -224,7 +263,7 @@ def resume(
         decision = None
         click.echo("No files on the target need a decision.", err=True)
     body: dict[str, Any] = {"decision": decision}
-    state = {} if fetch or overwrite else _read_states(client, [mirror]).get(_delivery_key(mirror))
+    state = {} if fetch or overwrite else read_states(client, [mirror]).get(_delivery_key(mirror))
     if state and _has_unverifiable_gap(state):
         body["verified"] = True
     response = client.request("POST", f"{mirror_path(mirror)}/resume", body=body)
@@ -286,7 +325,7 @@ def _recheck_warnings(
     session: Session, client: NodeClient, mirrors: list[Json], *, are_equal: bool
 ) -> None:
     """Request a rescan of the mirrors whose warnings a verification may have outdated."""
-    states = _read_states(client, mirrors)
+    states = read_states(client, mirrors)
     for mirror in mirrors:
         state = states.get(_delivery_key(mirror), {})
         # A deleted file that is back on both sides is no difference, so that warning stays.
@@ -301,7 +340,7 @@ def _recheck_warnings(
             warn("The mirror reports the resolved conflicts until it has rescanned their files.")
             return
         session.timing.sleep(POLL_INTERVAL_S)
-        states = _read_states(client, mirrors)
+        states = read_states(client, mirrors)
 
 
 def _describe_gap(mirror: Json, state: Json) -> str:
@@ -319,13 +358,12 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
     timing = session.timing
     client = session.client()
     started_at = busy_at = timing.now()
-    samples: list[tuple[Json, list[Json]]] = []
+    samples: list[_Sample] = []
     with ProgressBar(timing) as bar:
         while True:
-            mirrors = [
-                mirror for mirror in _select_mirrors(client, bucket, "") if mirror["enabled"]
-            ]
-            states = _read_states(client, mirrors)
+            all_mirrors = _select_mirrors(client, bucket, "")
+            mirrors = [mirror for mirror in all_mirrors if mirror["enabled"]]
+            states = read_states(client, mirrors)
             reasons = [
                 _wait_reason(mirror, states.get(_delivery_key(mirror))) for mirror in mirrors
             ]
@@ -339,7 +377,7 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
                 due_mirrors = [
                     mirror
                     for mirror, differences in samples
-                    if any(difference["due"] or difference["held"] for difference in differences)
+                    if any(each["due"] or each["held"] for each in differences or ())
                 ]
                 if not due_mirrors:
                     break
@@ -353,22 +391,35 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
                 )
             bar.show(reason)
             timing.sleep(POLL_INTERVAL_S)
-    for mirror in mirrors:
-        if has_only_gap(state := states[_delivery_key(mirror)]):
-            raise Failure(escape_control_chars(_describe_gap(mirror, state)))
+    _report_completion(all_mirrors, states, samples)
+
+
+def _report_completion(
+    mirrors: list[Json], states: dict[tuple[str, str], Json], samples: list[_Sample]
+) -> None:
+    """Print the result of a wait. Raise `Failure` if a mirror may have missed deletes."""
     message = _describe_completion(states.values(), samples)
-    click.echo(escape_control_chars(message) if mirrors else "All mirrors are disabled.", err=True)
+    for mirror in mirrors:
+        if not mirror["enabled"]:
+            message += f" {_format_subject(mirror)} is disabled, and was not waited for."
+        elif has_only_gap(state := states[_delivery_key(mirror)]):
+            raise Failure(escape_control_chars(_describe_gap(mirror, state)))
+    is_enabled = any(mirror["enabled"] for mirror in mirrors)
+    click.echo(
+        escape_control_chars(message) if is_enabled else "All mirrors are disabled.", err=True
+    )
 
 
-def _describe_completion(states: Iterable[Json], samples: list[tuple[Json, list[Json]]]) -> str:
+def _describe_completion(states: Iterable[Json], samples: list[_Sample]) -> str:
     """Summarize mirrors that have caught up, given their states and sampled differences."""
     omissions = sorted({omission for state in states for omission in state.get("omissions", ())})
-    message = (
-        f"All files are copied, but some copies lack {render_names(omissions)}."
-        if omissions
-        else "All files are copied."
-    )
+    is_compared = all(differences is not None for _, differences in samples)
+    message = "All files are copied" if is_compared else "No changes are waiting"
+    message += f", but some copies lack {render_names(omissions)}." if omissions else "."
     for mirror, differences in samples:
+        if differences is None:
+            message += f" Your key may not check whether {mirror['url']} has lost files."
+            continue
         at_risk = [difference for difference in differences if difference["risk"]]
         message += _describe_target_only(mirror, at_risk) or _describe_lasting(mirror, differences)
     return message
@@ -389,14 +440,11 @@ def _format_command(name: str, mirror: Json, *options: str) -> str:
     return shlex.join(["dynamo", "mirror", name, mirror["bucket"], mirror["id"], *options])
 
 
-def _sample_differences(client: NodeClient, mirror: Json) -> list[Json]:
-    """Compare the first page of the source and target listings, and return the differences."""
-    # A key without read permission gets 403.
+def _sample_differences(client: NodeClient, mirror: Json) -> list[Json] | None:
+    """Compare the first page of both listings. Return the differences, or None if refused."""
     path = f"{mirror_path(mirror)}/verify"
-    body = {"depth": "listing"}
-    return list(
-        client.request("POST", path, body=body, accept=(403,)).json().get("differences", ())
-    )
+    response = client.request("POST", path, body={"depth": "listing"}, accept=(403,))
+    return None if response.status == 403 else list(response.json()["differences"])
 
 
 def _describe_target_only(mirror: Json, differences: list[Json]) -> str:
@@ -448,20 +496,15 @@ def _is_blocked_by_damage(state: Json) -> bool:
     return bool(state["waiting"] <= stuck_count)
 
 
-def _read_mirrors(client: NodeClient, bucket: str) -> list[Json]:
-    """Return the mirrors of a bucket, or of all buckets if `bucket` is empty."""
-    if bucket:
-        client.request("GET", f"/v1/buckets/{quote_segment(bucket)}/deliveries")
-    mirrors = client.request("GET", "/v1/mirrors").json()["mirrors"]
-    return [mirror for mirror in mirrors if bucket in ("", mirror["bucket"])]
-
-
 def _select_mirrors(client: NodeClient, bucket: str, mirror_id: str) -> list[Json]:
-    """Return a bucket's mirrors, optionally filtered by id. Raise `Failure` if there are none."""
+    """Return a bucket's mirrors, or the one with an id. Raise `Failure` for none or a part."""
+    visible_mirrors, is_partial = read_mirrors(client, bucket)
+    if is_partial:
+        scope = f"the mirrors of {escape_control_chars(bucket)}" if bucket else "all mirrors"
+        remedy = "Use" if bucket else "Name the bucket, or use"
+        raise Failure(f"Your key may not see {scope}. {remedy} the admin token.", EXIT_DENIED)
     mirrors = [
-        mirror
-        for mirror in _read_mirrors(client, bucket)
-        if mirror_id in ("", mirror["id"], mirror["remote"])
+        mirror for mirror in visible_mirrors if mirror_id in ("", mirror["id"], mirror["remote"])
     ]
     if not mirrors:
         raise Failure("There is no such mirror. List them with `dynamo mirror ls`.", EXIT_NOT_FOUND)
@@ -474,15 +517,6 @@ def _select_mirror(client: NodeClient, bucket: str, mirror_id: str) -> Json:
         ids = escape_control_chars(render_names([mirror["id"] for mirror in mirrors]))
         raise click.UsageError(f"The bucket has several mirrors. Give the id of one: {ids}.")
     return mirrors[0]
-
-
-def _read_states(client: NodeClient, mirrors: list[Json]) -> dict[tuple[str, str], Json]:
-    """Return the status of each enabled mirror, by (bucket, delivery id)."""
-    return {
-        (bucket, delivery["id"]): delivery
-        for bucket in dict.fromkeys(mirror["bucket"] for mirror in mirrors)
-        for delivery in fetch_deliveries(client, bucket, "copy")
-    }
 
 
 def _delivery_key(mirror: Json) -> tuple[str, str]:
