@@ -202,6 +202,9 @@ def check_cluster(
         fragment_work = describe_pending_fragments(fetch_codes(session.client()))
     except Failure as failure:
         return WaitState(response, failure.message)
+    if readiness.loss and not fragment_work:
+        advice = "`dynamo doctor` says how to restore the files, or accept the loss."
+        raise Failure(f"{escape_control_chars(readiness.loss)} {advice}", EXIT_CRITICAL)
     if redundancy["settled"]:
         caveats = [*readiness.caveats, *redundancy["reasons"]]
         return WaitState(response, fragment_work, caveats, escape_control_chars(readiness.split))

@@ -16,6 +16,7 @@ from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.text.problem_reports import (
     HEALTH_UNKNOWN,
+    REPLICAS_LOST,
     SEED_VETOED,
     SURVEY_CODES,
     Json,
@@ -55,6 +56,9 @@ class Readiness(NamedTuple):
 
     split: str = ""
     """Why a member and one of its seeds serve different stores, or ""."""
+
+    loss: str = ""
+    """The loss of all replicas that no operator has accepted, or ""."""
 
 
 def fetch_verdict(session: Session, client: NodeClient, cluster: Json) -> Verdict:
@@ -103,8 +107,8 @@ def fetch_readiness(session: Session, members: Sequence[Json]) -> Readiness:
                 reports[name] = _query_problems(session, name, member["api"])
     problems = _add_reports(report["problems"], reports, {member["name"] for member in members})
     caveats = [problem["says"] for problem in problems if _is_caveat(problem)]
-    split = next((problem["says"] for problem in problems if problem["code"] == SEED_VETOED), "")
-    return Readiness("", caveats, split)
+    messages = {problem["code"]: problem["says"] for problem in reversed(problems)}
+    return Readiness("", caveats, messages.get(SEED_VETOED, ""), messages.get(REPLICAS_LOST, ""))
 
 
 def _add_reports(

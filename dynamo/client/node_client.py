@@ -250,12 +250,11 @@ class NodeClient:
                 # After a probe, the server is not about to close the connection as idle.
                 attempts.has_probe_response |= self._probe(node, is_forced=not repeat)
                 is_probed = True
-                auth_header = self._auth_header(node, target, credential_index)
-                request_headers = auth_header | attempts.headers
+                fields = self._auth_header(node, target, credential_index) | attempts.headers
                 if is_new_key and not attempts.has_failed and self.nodes.is_discovered(node):
-                    _mark_first_attempt(request_headers)
+                    _mark_first_attempt(fields)
                 body = blocks() if blocks else None
-                response = self._send(node, method, target, request_headers, body)
+                response = self._send(node, method, target, fields, body)
                 if self._accept_response(attempts, response, repeat):
                     return read(response)
             except NetworkError as error:

@@ -100,12 +100,7 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
         check_setting("node.data_dir", node["data_dir"])
         node["data_dir"] = Path(os.path.abspath(base / node["data_dir"]))
     node["disks"] = _parse_disk_paths(node.get("disks"), base)
-    if access is not None and access not in _ACCESS:
-        raise ConfigError(
-            "access", f"{describe_value(access)} is not a kind of access; use keys, local or open"
-        )
-    if access in (None, "local") and sections["bootstrap"].get("key_id"):
-        access = "keys"
+    access = _choose_access(access, sections["bootstrap"])
     for dotted_key in _PATHS:
         section, _, key = dotted_key.rpartition(".")
         path = sections[section].get(key)
@@ -196,6 +191,14 @@ def _resolve_process_count(node: dict[str, Any], limits: dict[str, Any]) -> None
         node["processes"] = max(feasible_counts, default=1)
     if isinstance(count := node.get("processes"), int):
         limits.setdefault("memory_bytes", body_budget(count))
+
+
+def _choose_access(access: Any, bootstrap: Mapping[str, Any]) -> Any:
+    if access is not None and access not in _ACCESS:
+        raise ConfigError(
+            "access", f"{describe_value(access)} is not a kind of access; use keys, local or open"
+        )
+    return "keys" if access in (None, "local") and bootstrap.get("key_id") else access
 
 
 def _read_sections(values: Mapping[Any, Any]) -> dict[str, dict[str, Any]]:

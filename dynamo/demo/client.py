@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.defer import TimeoutError as DeferredTimeout
 from twisted.internet.error import ConnectError, ConnectionClosed
 from twisted.web.client import Agent, HTTPConnectionPool, RequestTransmissionFailed, ResponseFailed
+from twisted.web.http_headers import Headers
 
 from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.text.manage_header import manage_headers
@@ -71,6 +72,6 @@ class DemoClient:
             return DemoResponse(0, str(error).encode())
 
     async def _exchange(self, method: str, url: str, body: bytes | None) -> DemoResponse:
-        headers = manage_headers(method, urlsplit(url).path)
-        response = await self._http.request(method, url, headers={**headers}, data=body)
+        headers = Headers({n: [v] for n, v in manage_headers(method, urlsplit(url).path).items()})
+        response = await self._http.request(method, url, headers=headers, data=body)
         return DemoResponse(response.code, await response.content())

@@ -159,7 +159,8 @@ class FeatureServices:
         assert isinstance(kernel.extensions.audit, RequestObservers)
         self.audit = kernel.extensions.audit.audit
         self._tracer = kernel.extensions.audit.tracer
-        self.audit.coverage.follow(kernel.cluster.view, kernel.storage.node_state)
+        view = kernel.cluster.view
+        self.audit.coverage.follow(view, kernel.storage.node_state)
         day_s = config.lifecycle.day_seconds
         kernel.background.add(LifecycleTask(coordinator, kernel.storage.records, day_s, self.audit))
         self.feed = _add_change_feed(kernel, config)
@@ -167,16 +168,14 @@ class FeatureServices:
         self.acceptor = _add_conditional_writes(kernel)
         sealing_keys = self.encryption.sealing
         self.webhooks = WebhookRegistry(config.events.webhooks, coordinator.buckets, sealing_keys)
-        own_ports = OwnPorts(config, kernel.cluster.view)
-        http_clients = HttpClientFactory(kernel.env.reactor, own_ports, config.proxies)
+        http_clients = HttpClientFactory(kernel.env.reactor, OwnPorts(config, view), config.proxies)
         self.mirrors, self.deliveries = _add_mirrors_and_webhooks(
             kernel, config, self.changes, self.encryption, self.webhooks, http_clients
         )
         kernel.env.metrics.add_gauges(partial(last_backup_gauges, coordinator))
         self.erasure_coding = ErasureCodingService(kernel)
         self.space = _add_space_planner(kernel, self.erasure_coding)
-        cluster = kernel.cluster
-        self.processes = LocalProcesses(cluster.view, cluster.identity, kernel.env.reactor)
+        self.processes = LocalProcesses(view, kernel.cluster.identity, kernel.env.reactor)
         self.disks = DiskService(kernel, preparation.host_directory, self.erasure_coding.forecasts)
         self.access = AccessControl(kernel, preparation, sealing_keys)
         self.identity = IdentityService(self.access, http_clients)

@@ -35,6 +35,7 @@ from dynamo.ops.problems.examiner import HealthSnapshotter
 from dynamo.ops.problems.identity_problems import IdentityProblemSource
 from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.ops.redundancy.api import RedundancyApi
+from dynamo.ops.redundancy.known_losses import KnownLosses
 from dynamo.ops.redundancy.watch import RedundancyMonitor
 
 
@@ -67,13 +68,14 @@ class NodeMonitoring:
             kernel, config, store, space_meter, certificate, requires_keys=self._requires_keys
         )
         redundancy = RedundancyMonitor(kernel.redundancy, env.reactor, checks)
+        self._losses = KnownLosses(kernel.coordinator.buckets)
         self.self_check = SelfCheck(
             kernel,
             examiner,
             capacity,
             redundancy,
             features.processes,
-            [IdentityProblemSource(cluster.view), *features.problem_sources],
+            [IdentityProblemSource(cluster.view), self._losses, *features.problem_sources],
             startup_sources=features.startup_sources,
         )
         self._problems = HostProblemCollector(features.processes, self.self_check)
@@ -128,6 +130,7 @@ class NodeMonitoring:
             self._space,
         ).app
         yield RedundancyApi(self_check.redundancy).app
+        yield self._losses.app
         yield ProblemsApi(self._problems).app
         yield self._health_api.app
         yield BackgroundApi(kernel.background.runner, self_check.processes).app

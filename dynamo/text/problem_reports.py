@@ -15,6 +15,9 @@ HEALTH_UNKNOWN = "health_unknown"
 SEED_VETOED = "seed_vetoed"
 """The code for two stores that collide, and both serve."""
 
+REPLICAS_LOST = "replicas_lost"
+"""The code for a loss of all replicas that no operator has accepted."""
+
 MIGRATION_UNFINISHED = "migration_unfinished"
 BUCKET_NEAR_QUOTA = "bucket_near_quota"
 

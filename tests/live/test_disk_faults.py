@@ -89,7 +89,7 @@ async def logs(cluster: Cluster, name: str, text: str) -> None:
 
 async def has_all_alone(cluster: Cluster, name: str) -> None:
     """Wait until a node has recovered, and read all files from it while the others are dead."""
-    await logs(cluster, name, "has recovered all its data")
+    await logs(cluster, name, "has finished its recovery")
     for other in set(cluster.nodes) - {name}:
         cluster[other].kill()
     for key, body in FILES.items():

@@ -1,4 +1,4 @@
-"""The subcommands `dynamo ring plan`, `leave`, `remove` and `cancel`."""
+"""The subcommands `dynamo ring plan`, `leave`, `remove`, `cancel` and `accept-loss`."""
 
 from collections.abc import Mapping, Sequence
 from shlex import quote
@@ -162,6 +162,19 @@ def cancel_leave(session: Session, name: str) -> None:
     member = _find_ring_node(session.client(), name)
     response = _send_leave(session, member, {"cancel": True})
     session.report_result(response, f"{escape_control_chars(name)} stays in the ring.")
+
+
+@command.command("accept-loss")
+@with_cluster
+def accept_lost_replicas(session: Session) -> None:
+    """Stop reporting that all replicas of some files were lost.
+
+    Run it after you have restored them from a backup, or given them up. It changes no file.
+    """
+    response = session.client().request("POST", "/v1/cluster/accept-loss", repeat=False)
+    buckets = response.json()["buckets"]
+    accepted = f"Accepted the loss of files in {render_names(buckets, len(buckets))}."
+    session.report_result(response, accepted if buckets else "No loss is waiting to be accepted.")
 
 
 def _send_leave(session: Session, member: Json, body: Json) -> NodeAnswer:

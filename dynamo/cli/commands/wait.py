@@ -32,7 +32,8 @@ def command(session: Session, timeout: float) -> None:
     The command returns when all members are up, no hints are pending, no ring change is in
     progress, and every partition has all its replicas and fragments. Run it after each node of a
     rolling restart or rolling upgrade. It does not wait for an evicted node that is down. It does
-    not succeed while a store that collides with this one serves beside it.
+    not succeed while a store that collides with this one serves beside it, and fails with status 11
+    if files are lost.
     """
     timing = session.timing
     started_at = timing.now()

@@ -30,6 +30,7 @@ from dynamo.client.failure import (
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.paging import paginate
 from dynamo.text.phrases import escape_control_chars, format_count, render_size
+from dynamo.text.problem_reports import REPLICAS_LOST
 
 Json = Mapping[str, Any]
 
@@ -65,7 +66,8 @@ def command(session: Session, name: str | None, bucket: str | None) -> None:
     Every disk of the cluster, or of NODE, is read at full speed until the command ends.
 
     The exit status is 0 if all was verified and intact. It is 10 if damage was found, even if it is
-    repaired now, or if a node could not be verified. It is 11 if a file cannot be read.
+    repaired now, or if a node could not be verified. It is 11 if a file cannot be read,
+    or is lost.
     """
     client = session.client()
     members = _list_members(client, name)
@@ -77,6 +79,8 @@ def command(session: Session, name: str | None, bucket: str | None) -> None:
     result = scrub.result()
     if name is None and bucket is None:
         result["redundancy"] = client.request("GET", "/v1/redundancy").json()
+        problems = client.request("GET", "/v1/problems", {"scope": "node"}).json()["problems"]
+        result["losses"] = [p["says"] for p in problems if p["code"] == REPLICAS_LOST]
     if session.as_json:
         click.echo(json.dumps(result, ensure_ascii=False))
     else:
@@ -192,7 +196,8 @@ class _ScrubRun:
 
 def _exit_status(result: Json) -> int:
     redundancy = result.get("redundancy", {"state": "healthy", "settled": True})
-    if {"lost", "unavailable"} & {subject["state"] for subject in (*result["files"], redundancy)}:
+    states = {subject["state"] for subject in (*result["files"], redundancy)}
+    if result.get("losses") or states & {"lost", "unavailable"}:
         return EXIT_CRITICAL
     is_clean = not (result["files"] or result["tables"] or result["unverified"])
     return 0 if is_clean and redundancy["settled"] else EXIT_WARNING
@@ -225,6 +230,8 @@ def _print_result(result: Json) -> None:
                 " ".join([f"Redundancy: {redundancy['state']}.", *redundancy["reasons"]])
             )
         )
+    for loss in result.get("losses", ()):
+        click.echo(f"{escape_control_chars(loss)} No scrub can list them. See `dynamo doctor`.")
     for state, advice in _ADVICE.items():
         if state in states:
             click.echo(advice)

@@ -18,6 +18,7 @@ from dynamo.kernel.rebalance.cleanup import Cleanup
 from dynamo.kernel.rebalance.disk_recovery import DiskRecovery
 from dynamo.kernel.rebalance.hint_transfer import HintTransfer
 from dynamo.kernel.rebalance.journal_inheritance import JournalInheritance
+from dynamo.kernel.rebalance.loss_recorder import LossRecorder
 from dynamo.kernel.rebalance.owner_restarts import OwnerRestarts
 from dynamo.kernel.rebalance.ownership_transfer import OwnershipTransfer
 from dynamo.kernel.rebalance.partition_pull import PartitionPuller
@@ -99,7 +100,8 @@ class BackgroundTasks:
         )
         replica.local.handlers[TombstoneCandidates] = self.tombstone_collector.offer_candidates
 
-        self._build_rebalancing(context, replica, isolated, poll_s)
+        losses = LossRecorder(buckets, cluster.refilling.evidence)
+        self._build_rebalancing(context, replica, isolated, losses, poll_s)
         self._build_disk_repair(settings, env, buckets.defaults)
 
     def _build_rebalancing(
@@ -107,6 +109,7 @@ class BackgroundTasks:
         context: RepairContext,
         replica: ReplicaParts,
         isolated_files: IsolatedFiles,
+        losses: LossRecorder,
         poll_s: float,
     ) -> None:
         """Build the tasks of disk recovery and rebalancing."""
@@ -121,7 +124,9 @@ class BackgroundTasks:
         )
         standing = self._storage.standing
         journal = JournalInheritance(view, context.records, standing, clock)
-        self.disk_recovery = DiskRecovery(recovery_puller, node_state, standing, journal, poll_s)
+        self.disk_recovery = DiskRecovery(
+            recovery_puller, node_state, standing, journal, losses, poll_s
+        )
         transfer_puller = PartitionPuller(
             context, PartitionPullTracker(view.name), clock, self._make_state_sources(), True
         )

@@ -8,7 +8,7 @@ The first two use `partition_pull`, which runs a `pull_pass` per partition. A le
 runs a `drain`. Drain and cleanup pass through `dynamo.kernel.handover`, and `blocked_files` names
 what they wait for.
 
-`disk_recovery` also runs the `journal_inheritance`.
+`disk_recovery` also runs the `journal_inheritance`, and the `loss_recorder` for an emptied disk.
 
 `outdated_recovery` is no task. While the data directory is outdated, it replays the purge journal,
 and then runs a `record_review` with `witnesses` if the journal has a gap.

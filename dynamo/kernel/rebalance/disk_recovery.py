@@ -17,6 +17,7 @@ from dynamo.errors import DynamoError
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.rebalance.journal_inheritance import JournalInheritance
+from dynamo.kernel.rebalance.loss_recorder import LossRecorder
 from dynamo.kernel.rebalance.partition_pull import PartitionPuller
 from dynamo.kernel.replica.read_dependencies import is_abandoned, may_be_up
 from dynamo.kernel.storage.state.node_state import NodeState
@@ -50,6 +51,7 @@ class DiskRecovery(Task):
     node_state: NodeState
     standing: PurgeStandingStore
     journal: JournalInheritance
+    losses: LossRecorder
 
     idle_s: float
     _plan_inputs: object = None
@@ -75,7 +77,12 @@ class DiskRecovery(Task):
             return False
         if not self.node_state.actor or not self._plan_pulls():
             return False
+        if self.node_state.is_emptied and not self.losses.has_begun:
+            self.losses.begin()
+            await self.losses.record()  # A partition without another owner is lost already.
+            return True
         if puller.state.is_done:
+            await self.losses.record()
             if reason := await self._inherit_journal():
                 self._set_wait_reason(reason)
             elif self._plan_pulls() and puller.state.is_done:  # It may have restarted meanwhile.
@@ -184,12 +191,11 @@ class DiskRecovery(Task):
         self._set_wait_reason("")
         recovery_saved = Deferred.fromCoroutine(self.standing.record_recovery())
         await gather_results([recovery_saved, self.node_state.end_refill()])
+        self.losses.end()
         self.restart()
         self.puller.restart_log()
         log.info(
-            "This node has recovered all its data: {done} partitions. It copied {keys} keys and "
-            "{size} bytes.",
+            "This node has finished its recovery: {done} partitions. It copied {size} bytes.",
             done=progress.partitions_done,
-            keys=state.keys,
             size=progress.bytes,
         )

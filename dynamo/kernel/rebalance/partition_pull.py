@@ -29,7 +29,8 @@ from dynamo.kernel.replica.chunk_verification import find_unreadable
 from dynamo.kernel.replica.headroom import PAUSED_MESSAGE
 from dynamo.kernel.replica.transfer import TransferThrottle, fetch_chunk, other_members
 from dynamo.kernel.ring.layout.data_requirements import TRANSFERS_MAX, Moving
-from dynamo.kernel.ring.recovery import Pair, PartitionPullTracker
+from dynamo.kernel.ring.recovery import PartitionPullTracker
+from dynamo.kernel.ring.source_evidence import Pair
 from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
 from dynamo.kernel.wire.tree_messages import Pull, TreeRoots
 from dynamo.log import make_logger
@@ -333,6 +334,8 @@ class PartitionPuller:
                 self._retry_at[partition, peer, copies] = self.clock.seconds() + RETRY_S
                 continue
             self._unready_pairs.discard((partition, peer, copies))
+            is_emptied = partition in reply.emptied
+            self.state.evidence.record_source((partition, peer, copies), is_emptied=is_emptied)
             if local_root == peer_root:
                 self.state.mark_complete((partition, peer, copies))
                 self.context.trees.note_comparison((partition, peer, copies), True, "")

@@ -17,7 +17,7 @@ from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.quorum.scatter_gather import ScatterGather
 from dynamo.kernel.repair.anti_entropy import BATCH, AntiEntropy
 from dynamo.kernel.repair.partition_sync import PartitionSync
-from dynamo.kernel.ring.recovery import Pair
+from dynamo.kernel.ring.source_evidence import Pair
 from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.wire.peer_messages import Inspect
 from dynamo.kernel.wire.tree_messages import TreeRoots

@@ -23,7 +23,7 @@ from dynamo.kernel.background.moved_state import StateCopyTracker
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.repair.partition_sync import PartitionSync, RepairContext, RepairCounters
 from dynamo.kernel.replica.new_owners import RereplicationTracker
-from dynamo.kernel.ring.recovery import Pair
+from dynamo.kernel.ring.source_evidence import Pair
 from dynamo.kernel.wire.tree_messages import TreeRoots
 from dynamo.log import make_logger
 from dynamo.runtime.outcomes import gather_results

@@ -22,7 +22,7 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.model.record import RecordId
 from dynamo.kernel.replica.transfer import TransferThrottle, deliver_record
 from dynamo.kernel.replica.tree_responder import MerkleTreeResponder
-from dynamo.kernel.ring.recovery import Pair
+from dynamo.kernel.ring.source_evidence import Pair
 from dynamo.kernel.storage.records import key_index
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.wire.message import PeerReply, PeerRequest

@@ -22,7 +22,8 @@ from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.replica.new_owners import RereplicationTracker
-from dynamo.kernel.ring.recovery import Pair, PartitionPullTracker
+from dynamo.kernel.ring.recovery import PartitionPullTracker
+from dynamo.kernel.ring.source_evidence import Pair
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.text.phrases import format_names
@@ -165,6 +166,14 @@ class ReadDependencies:
         return bool(
             self._without_abandoned(self.state.owners_with_missed_writes(partition, copies, owners))
         )
+
+    def select_emptied(self, partitions: Iterable[int], copies: int) -> tuple[int, ...]:
+        """Return the partitions for which this node is no intact source, after a lost disk."""
+        if self.node_state.actor and not self.node_state.is_emptied:
+            return ()
+        owners_of = self.view.ring.owners
+        is_restored = self.state.evidence.is_restored
+        return tuple(p for p in partitions if not is_restored(p, copies, owners_of(p, copies)))
 
     def is_recovery_stalled(self, pair: Pair, *, is_paused: bool) -> bool:
         """Return True if a full disk blocks the recovery of data that other owners still have.

@@ -15,8 +15,9 @@ from dynamo.kernel.replica.headroom import HeadroomGuard
 from dynamo.kernel.replica.incoming_backlog import IncomingBacklog
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.write_barrier import LayoutWriteBarrier
-from dynamo.kernel.ring.recovery import MerkleComparisonHistory, Pair
+from dynamo.kernel.ring.recovery import MerkleComparisonHistory
 from dynamo.kernel.ring.ring import position
+from dynamo.kernel.ring.source_evidence import Pair
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.key_index import IndexEntry
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
@@ -160,7 +161,8 @@ class MerkleTreeResponder:
                 self.note_comparison(pair, local_root == peer_root, op.basis)
                 if op.unrepaired and local_root != peer_root:
                     self.exchanges.record_unrepaired(pair, op.unrepaired)
-        return tree_messages.TreeRootsReply(tuple(roots), tuple(incomplete_partitions))
+        emptied = self.read_dependencies.select_emptied(partitions, op.copies) if op.refills else ()
+        return tree_messages.TreeRootsReply(tuple(roots), tuple(incomplete_partitions), emptied)
 
     def _handle_level(self, op: tree_messages.TreeLevel) -> PeerReply:
         shape = self.merkle_index.shape

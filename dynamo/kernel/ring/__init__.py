@@ -6,5 +6,6 @@ fragment_ranks    balances the further positions that erasure coding uses
 disk_shares       divides a host's partitions among its disks
 preference_list   selects the nodes for a request, given which are healthy
 recovery          tracks anti-entropy and recovery progress per partition
+source_evidence   tells whether a recovery had an intact source for each partition
 layout/           ring changes, and consensus on them
 """

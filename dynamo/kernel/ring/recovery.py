@@ -14,9 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 import attrs
 import msgspec
 
-Pair = tuple[int, str, int]
-"""(partition, other owner, replication factor). Each replication factor has its own Merkle
-trees."""
+from dynamo.kernel.ring.source_evidence import Pair, SourceEvidence
 
 
 @attrs.define
@@ -132,6 +130,8 @@ class PartitionPullTracker:
         self.bytes = 0
         """Bytes received since the node started. `progress` has those of the current transfer."""
         self._earlier_bytes = 0
+        self.evidence = SourceEvidence()
+        """It outlasts `restart_from_scratch`, because what was pulled stays on the disk."""
         self.keys = 0
         """Keys received so far."""
         self.seconds_left: Callable[[], float | None] = lambda: None
@@ -167,6 +167,7 @@ class PartitionPullTracker:
     def mark_complete(self, pair: Pair) -> None:
         """Record that the partition has been pulled completely from the pair's peer."""
         self._complete.add(pair)
+        self.evidence.record_pull(pair)
         if self._incomplete is not None and pair in self._incomplete.get(pair[0], ()):
             self._incomplete[pair[0]].remove(pair)
             if not self._incomplete[pair[0]]:

@@ -17,6 +17,9 @@ class TreeRootsReply(PeerReply, frozen=True, tag=9):
     """The partitions whose roots the peer sends although it has not recovered them: its disk is
     full, or the sender is recovering too. The sender has to pull them from every other owner."""
 
+    emptied: tuple[int, ...] = ()
+    """The partitions that the peer has lost with its disk, and not restored from an intact one."""
+
 
 class TreeRoots(PeerRequest[TreeRootsReply], frozen=True, tag=12):
     """Compare the Merkle roots of partitions, for the buckets with one replication factor."""

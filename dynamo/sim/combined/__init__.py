@@ -22,6 +22,7 @@ truth        reads from the drives which files can be recovered
 journal_gaps notes which deletes a purge journal has given up
 durability   notices each loss when it happens, and decides if a fault has caused it (I26, I27)
 founding     checks that no store is founded beside a seed that may have one (I36)
+known_losses checks that a loss to emptied disks is reported, and no other (I37)
 collisions   checks which stores stay apart, and takes a way out (I35)
 advice       what the cluster tells its operator
 loss_reports decides which reports of damage concern only excused writes (I15)

@@ -76,7 +76,6 @@ class DurabilityChecker:
         self._first_writes: set[Write] = set()
         self._first_layout = cluster.layout
         self._checked_revisions: object = None
-        cluster.observer = self
 
     def record_check(self, invariant: str, violation: str) -> None:
         """Record one check of an invariant. `violation` is "" if it passed."""

@@ -31,6 +31,7 @@ from dynamo.sim.combined.cluster import OperatedCluster
 from dynamo.sim.combined.collisions import CollisionWatch
 from dynamo.sim.combined.commands import CommandRunner
 from dynamo.sim.combined.durability import DurabilityChecker
+from dynamo.sim.combined.known_losses import LossWatch
 from dynamo.sim.combined.ledger import (
     Excuse,
     Ledger,
@@ -90,6 +91,7 @@ class SimulatedOperator:
     checks: DurabilityChecker
     commands: CommandRunner
     collisions: CollisionWatch
+    losses: LossWatch
 
     _discarded_writes: set[Write] = attrs.field(factory=set)
 
@@ -318,6 +320,9 @@ class SimulatedOperator:
         step = PlannedFault(at=cluster.world.elapsed(), kind="undelete", targets=(host,))
         undelete = partial(self.commands.run_step, step)
         yield Fix("undelete", advice.has_command("dynamo bucket undelete"), undelete)
+        yield Fix(
+            "accept a loss", advice.has_command("dynamo ring accept-loss"), self.losses.accept
+        )
         yield Fix("abort uploads", bool(advice.list_subjects("upload")), self._abort_uploads)
         yield Fix("end a collision", advice.has_code("store_collision"), self.collisions.resolve)
         yield Fix("settle conflicts", advice.has_code("merge_conflict"), self._settle_conflicts)

@@ -29,6 +29,7 @@ from dynamo.sim.combined.collisions import CollisionWatch
 from dynamo.sim.combined.durability import DurabilityChecker
 from dynamo.sim.combined.final_check import FinalCheck
 from dynamo.sim.combined.founding import FoundingWatch
+from dynamo.sim.combined.known_losses import LossWatch
 from dynamo.sim.combined.ledger import Ledger
 from dynamo.sim.combined.moves import MoveClient
 from dynamo.sim.combined.overlaps import OverlapRecorder
@@ -41,7 +42,7 @@ from dynamo.sim.world.plan import Plan
 from dynamo.sim.world.tally import InvariantTally
 from dynamo.sim.world.world import S3_PORT, World
 
-INVARIANTS = ("I1", "I3", "I12", "I15", "I26", "I27", "I28", "I29", "I31", "I32", "I33", "I36")
+INVARIANTS = ("I1", "I3", "I12", "I15", *(f"I{n}" for n in (26, 27, 28, 29, 31, 32, 33, 36, 37)))
 """The invariants that these runs test."""
 
 KINDS = (
@@ -103,6 +104,7 @@ class CombinedRun:
         self._checks = checks = DurabilityChecker(cluster, ledger, tally, plan)
         self._collisions = collisions = CollisionWatch(cluster, ledger, checks)
         cluster.start_observer = FoundingWatch(cluster, checks)
+        cluster.observer = self._losses = LossWatch(cluster, ledger, checks)
         self._mover = MoveClient(cluster, ledger, checks, plan)
         self._deleter = BulkDeleteClient(cluster, ledger, checks, plan)
         transfer_client = transfers.TransferClient(cluster, ledger, checks, self._mover, plan)
@@ -121,7 +123,7 @@ class CombinedRun:
         self.runners = {kind: runner for kinds, runner in runners.items() for kind in kinds}
         self._final_check = FinalCheck(cluster, ledger, client, checks)
         self._operator = SimulatedOperator(
-            cluster, ledger, client, checks, self._commands, collisions
+            cluster, ledger, client, checks, self._commands, collisions, self._losses
         )
         self._overlaps = OverlapRecorder()
         self._step_counts: Counter[str] = Counter()
@@ -155,6 +157,7 @@ class CombinedRun:
     def _check_result(self) -> None:
         final_check = self._final_check
         self._checks.check_recoverable("A node has erased")
+        self._losses.check_reports()
         access_check = AccessCheck(self._cluster, self._ledger, self._checks)
         access_check.check_buckets()
         final_check.run()

@@ -193,6 +193,12 @@ INVARIANTS: dict[str, Invariant] = {
         "No store is founded while a seed of a founder has a store, or is silent.",
         needs_combined_run=True,
     ),
+    "I37": Invariant(
+        "No lost writes",
+        "A write that is lost because all its owners were emptied is reported, and nothing else "
+        "is.",
+        needs_combined_run=True,
+    ),
 }
 """The invariants, by id.
 

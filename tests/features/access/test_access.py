@@ -185,6 +185,7 @@ ROWS: dict[str, frozenset[str]] = {
     "POST /v1/disks": NOBODY_ELSE,
     "POST /v1/disks/salvage": NOBODY_ELSE,
     "POST /v1/cluster/remove": NOBODY_ELSE,
+    "POST /v1/cluster/accept-loss": NOBODY_ELSE,
     "GET /v1/cluster/merge": NOBODY_ELSE,
     "POST /v1/cluster/merge": NOBODY_ELSE,
     "GET /v1/cluster/settings": NOBODY_ELSE,

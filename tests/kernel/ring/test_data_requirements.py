@@ -14,8 +14,8 @@ from dynamo.kernel.ring.layout.data_requirements import (
     pull_requirements,
     shrunk_partitions,
 )
-from dynamo.kernel.ring.recovery import Pair
 from dynamo.kernel.ring.ring import Ring, RingMember
+from dynamo.kernel.ring.source_evidence import Pair
 
 NAMES = ("n1", "n2", "n3", "n4", "n5", "n6")
 PARTITIONS = 8

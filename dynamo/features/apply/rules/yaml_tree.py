@@ -159,7 +159,7 @@ def _convert(node: yaml.Node, name: str, line: int, budget: _Budget) -> Value:
         budget.spend(line, text=(text := _read_scalar(node)))
         end = node.end_mark
         is_commented_out = not (text or node.style) and _COMMENT.match(
-            end.buffer or "", end.pointer
+            end.buffer or "", end.pointer or 0
         )
         return Value(name, line, text, bool(node.style), bool(is_commented_out))
     if isinstance(node, yaml.SequenceNode):

@@ -332,7 +332,11 @@ class LayoutService:
             if self._storing_since is None:
                 self._storing_since = self._clock.seconds()
             is_stored = await self._layout_store.adopt(
-                layout, needs_refill=gains_data, has_left=has_left, has_lost_votes=lost_votes
+                layout,
+                needs_refill=gains_data,
+                is_emptied=has_history and not layout.descends_from(old_layout),
+                has_left=has_left,
+                has_lost_votes=lost_votes,
             )
             self._storing_since = None
         except Exception as error:

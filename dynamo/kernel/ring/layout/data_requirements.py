@@ -22,8 +22,9 @@ import msgspec
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.ring.layout.layout import keeps_majorities
-from dynamo.kernel.ring.recovery import Pair, Progress
+from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring
+from dynamo.kernel.ring.source_evidence import Pair
 
 TRANSFERS_MAX = 32
 """The maximum number of transfers in a report."""

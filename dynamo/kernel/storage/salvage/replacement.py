@@ -32,7 +32,7 @@ from dynamo.kernel.storage.records import (
     tombstone_index,
 )
 from dynamo.kernel.storage.records.row_repair import SCRUB_POSITION_KEY
-from dynamo.kernel.storage.row_codec import LAYOUT, META, ROW_FORMAT
+from dynamo.kernel.storage.row_codec import LAYOUT, META
 from dynamo.kernel.storage.salvage.rebuild import RebuildOutcome, StoreRebuilder
 from dynamo.kernel.storage.salvage.recheck import REBUILT_FROM
 from dynamo.kernel.storage.state import layout_store, node_state, store_format
@@ -171,7 +171,7 @@ def _write_node_state(rebuilder: StoreRebuilder, inputs: RebuildInputs, txn: Tra
     actor_epochs.start_actor_epoch(txn, inputs.actor_epoch)
     layout = read_fact(txn, layout_store.LAYOUT_ROW)
     if layout is not None and not inputs.is_alone:
-        write_fact(txn, node_state.REFILL, ROW_FORMAT)
+        node_state.write_refill(txn)
         layout_store.record_lost_votes(txn, LAYOUT.decode(layout).version + 1)
 
 

@@ -18,7 +18,7 @@ from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.row_codec import LAYOUT, PROMISE, ROW_FORMAT
-from dynamo.kernel.storage.state.node_state import REFILL, NodeState
+from dynamo.kernel.storage.state.node_state import NodeState, write_refill
 
 LAYOUT_ROW = b"layout"
 PROMISE_ROW = b"promise"
@@ -64,13 +64,15 @@ class LayoutStore:
         layout: Layout,
         *,
         needs_refill: bool = False,
+        is_emptied: bool = False,
         has_left: bool = False,
         has_lost_votes: bool = False,
     ) -> Deferred[bool]:
         """Persist a decided layout. The result is False unless it is newer than the stored one.
 
-        `needs_refill`: the node now owns keys whose data it may lack. `has_left`: it is no longer a
-        member. `has_lost_votes`: it is an existing member that lost its votes with its disk.
+        `needs_refill`: the node now owns keys whose data it may lack, or all of it if `is_emptied`.
+        `has_left`: it is no longer a member. `has_lost_votes`: it is an existing member that lost
+        its votes with its disk.
         """
 
         @frees_space
@@ -79,7 +81,7 @@ class LayoutStore:
                 return False
             write_fact(txn, LAYOUT_ROW, LAYOUT.encode(layout))
             if needs_refill:
-                write_fact(txn, REFILL, ROW_FORMAT)
+                write_refill(txn, is_emptied=is_emptied)
             if has_left:
                 write_fact(txn, OUT_ROW, ROW_FORMAT)
             if has_lost_votes:
@@ -90,7 +92,7 @@ class LayoutStore:
             if is_newer:
                 self.layout = layout
                 if needs_refill:
-                    self.node_state.begin_refill()
+                    self.node_state.begin_refill(is_emptied=is_emptied)
                 self.has_left = self.has_left or has_left
                 if has_lost_votes:
                     self.votes_lost_until = max(self.votes_lost_until, layout.version + 1)

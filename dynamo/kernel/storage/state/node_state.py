@@ -49,7 +49,20 @@ BOOT = b"boot"
 REFILL = b"refill"
 """A `meta` key that exists while this node recovers data from other nodes."""
 
+EMPTIED = ROW_FORMAT + b"emptied"
+"""The value of `REFILL` if the node has lost its whole disk."""
+
 log = make_logger()
+
+
+def write_refill(txn: Transaction, *, is_emptied: bool = False) -> None:
+    """Persist the start of data recovery. An unfinished recovery of a lost disk stays one."""
+    is_emptied = is_emptied or read_is_emptied(txn)
+    write_fact(txn, REFILL, EMPTIED if is_emptied else ROW_FORMAT)
+
+
+def read_is_emptied(view: View) -> bool:
+    return read_optional_fact(view, REFILL) == EMPTIED
 
 
 @attrs.define(repr=False)
@@ -98,6 +111,9 @@ class NodeState:
     """True while this node recovers data from other nodes. It has lost its disk, or it owns keys
     whose data it never had."""
 
+    is_emptied: bool = False
+    """True while it is refilling because it has lost its whole disk."""
+
     refill_watchers: list[Callable[[], object]] = attrs.field(factory=list)
     """Callbacks for each start of data recovery, even if an earlier recovery is still running."""
 
@@ -145,6 +161,7 @@ class NodeState:
         self.has_unnumbered_purges = self.actor != "" and store_age.has_unnumbered_purges(view)
         self.previous_boot = read_optional_fact(view, BOOT).decode()
         self.is_refilling = view.get("meta", REFILL) is not None
+        self.is_emptied = read_is_emptied(view)
         # If this is corrupt, the node must not start.
         read_fact(view, actor_epochs.ACTOR_EPOCH)
         try:
@@ -197,7 +214,8 @@ class NodeState:
     ) -> Deferred[None]:
         """Persist the node's actor and cluster. They take effect when the Deferred fires.
 
-        `refill` starts data recovery. `actor_epoch` is the initial epoch, or 0 for the default.
+        `refill` starts the recovery of a lost disk. `actor_epoch` is the initial epoch, or 0 for
+        the default.
         """
 
         def job(txn: Transaction) -> None:
@@ -207,14 +225,14 @@ class NodeState:
             self._write_fact(txn, CLUSTER, cluster.encode())
             self._write_fact(txn, RELEASE, __version__.encode())
             if refill:
-                self._write_fact(txn, REFILL, ROW_FORMAT)
+                write_refill(txn, is_emptied=True)
             if actor_epoch:
                 actor_epochs.start_actor_epoch(txn, actor_epoch)
 
         def apply(_: None) -> None:
             self.actor = actor
             self.cluster = cluster
-            self.is_refilling = refill
+            self.is_refilling = self.is_emptied = refill
 
         return self.committer.submit(job, apply)
 
@@ -226,7 +244,7 @@ class NodeState:
             actor_epochs.start_actor_epoch(txn, actor_epoch)
             self._write_store_epoch(txn)
             if refill:
-                self._write_fact(txn, REFILL, ROW_FORMAT)
+                write_refill(txn)
 
         # Do not wait for the commit, because the records served until then may be outdated.
         self._advance_store_epoch(str(actor_epoch))
@@ -251,9 +269,10 @@ class NodeState:
         incarnation = read_optional_fact(txn, INCARNATION) or bytes(8)
         self._write_fact(txn, STORE_EPOCH, incarnation + self.store_epoch.encode())
 
-    def begin_refill(self) -> None:
+    def begin_refill(self, *, is_emptied: bool = False) -> None:
         """Enter data recovery and notify watchers. The caller persists the flag."""
         self.is_refilling = True
+        self.is_emptied |= is_emptied
         for watcher in self.refill_watchers:
             watcher()
 
@@ -264,7 +283,7 @@ class NodeState:
             return succeed(None)
 
         def apply(_: None) -> None:
-            self.is_refilling = False
+            self.is_refilling = self.is_emptied = False
 
         return self.committer.submit(frees_space(lambda txn: txn.delete("meta", REFILL)), apply)
 

@@ -1,0 +1,100 @@
+"""Reports the losses that recoveries have recorded, and lets the operator accept them."""
+
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+
+import attrs
+import msgspec
+
+from dynamo.errors import NoSuchBucket
+from dynamo.http.errors import HttpResponse, json_response
+from dynamo.http.request import Request
+from dynamo.http.route_description import describe
+from dynamo.http.routes import ApiRoutes
+from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
+from dynamo.kernel.model.bucket import Bucket
+from dynamo.kernel.model.formats.losses import LOSS_PREFIX, StoredLoss
+from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.text.phrases import render_names
+from dynamo.text.problem_reports import REPLICAS_LOST
+from dynamo.text.timestamps import timestamp
+
+NAMED_BUCKETS_MAX = 200
+
+_ACCEPT = Remedy(
+    "When the files are back, or if you can do without them, accept the loss.",
+    "dynamo ring accept-loss",
+)
+
+
+class _AcceptedLosses(msgspec.Struct):
+    """The losses that are no longer reported."""
+
+    buckets: list[str]
+    """The buckets that they concern. Empty if no loss was known."""
+
+
+@attrs.define(eq=False, repr=False)
+class KnownLosses:
+    """Implements `ProblemSource`."""
+
+    _buckets: BucketCoordinator
+    _entries: dict[str, Bucket] = attrs.field(factory=dict, init=False)
+
+    app = ApiRoutes()
+
+    def __attrs_post_init__(self) -> None:
+        self._buckets.table.watch_entries(self._update)
+
+    def _update(self, entry: Bucket) -> None:
+        if entry.name.startswith(LOSS_PREFIX):
+            if entry.exists:
+                self._entries[entry.name] = entry
+            else:
+                self._entries.pop(entry.name, None)
+
+    def problems(self) -> Iterator[Problem]:
+        entries = [entry for entry in self._entries.values() if self._list_buckets([entry])]
+        if not entries:
+            return
+        names = self._list_buckets(entries)
+        nodes = sorted({_decode(entry).node for entry in entries})
+        found_at = timestamp(min(entry.created_ms for entry in entries))
+        restore = (
+            "Keep the old disks if they still work. To add the missing files from a backup, run "
+            "`dynamo backup restore DIR --as-of TIME`, with a time before the disks were "
+            "lost."
+        )
+        yield Problem(
+            REPLICAS_LOST,
+            "bad",
+            "cluster",
+            f"Files of {render_names(names)} may be lost: the recovery of {render_names(nodes)} "
+            "found no intact replica of some partitions.",
+            f"This was found at {found_at}. Any files that these partitions had get 404, and are "
+            f"not listed. The affected buckets are: {render_names(names, NAMED_BUCKETS_MAX)}.",
+            (Remedy(restore), _ACCEPT),
+        )
+
+    def _list_buckets(self, entries: Iterable[Bucket]) -> list[str]:
+        """Return the names of the affected buckets, without those that have been purged."""
+        stored = self._buckets.table.by_id
+        bucket_ids = (i for entry in entries for i in _decode(entry).bucket_ids)
+        return sorted({stored[i].name for i in bucket_ids if i in stored})
+
+    @app.route("/v1/cluster/accept-loss", methods=["POST"])
+    @describe("Cluster", balancing="once", responses={200: _AcceptedLosses})
+    async def accept_losses(self, request: Request) -> HttpResponse:
+        """End the problem `replicas_lost`. This changes no file."""
+        read_query(request, NO_PARAMETERS)
+        await self._buckets.catch_up()
+        entries = list(self._entries.values())
+        for entry in entries:
+            with suppress(NoSuchBucket):
+                await self._buckets.delete(entry.name)
+        return json_response(_AcceptedLosses(self._list_buckets(entries)))
+
+
+def _decode(entry: Bucket) -> StoredLoss:
+    return msgspec.json.decode(entry.properties.entry, type=StoredLoss)
