@@ -225,7 +225,8 @@ async def test_a_node_with_an_emptied_disk_issues_dots_under_a_new_actor_name(
     assert held["context"] == before
 
 
-def test_a_node_writes_only_its_data_directory_and_its_log(cluster: Cluster) -> None:
+def test_a_node_writes_only_its_data_directory_its_log_and_its_memory(cluster: Cluster) -> None:
     folder: Path = cluster["n1"].conf.parent
     wanted = {f"{name}{ending}" for name in cluster.nodes for ending in ("", ".log", ".yaml")}
+    wanted |= {node.memory_file.name for node in cluster.nodes.values()}
     assert {path.name for path in folder.iterdir()} == wanted
