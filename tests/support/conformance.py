@@ -29,6 +29,7 @@ from schemathesis import GenerationMode, checks
 from schemathesis.core import NOT_SET
 from urllib3 import HTTPResponse
 
+from dynamo.text.manage_header import MANAGE_HEADER, manage_headers
 from tests.support import scripted_operations
 from tests.support.cluster import API_PORT
 from tests.support.examples import ignore_source_constants
@@ -70,6 +71,8 @@ class SimulatedNetwork(HTTPAdapter):
             if name != "Content-Length"
         }
         sent = request_of(request.method, request.path_url, body, fields)
+        if MANAGE_HEADER not in request.headers:  # The simulated client has added it.
+            sent = sent.replace(f"{MANAGE_HEADER}: true\r\n".encode(), b"", 1)
         answer = self._exchange(sent)
         raw = HTTPResponse(
             BytesIO(answer.body),
@@ -109,6 +112,7 @@ class Subject:
 
     def call(self, credential: str, method: str, path: str, body: Any = None) -> Any:
         headers = {"Authorization": f"Bearer {self.credentials[credential]}"}
+        headers |= manage_headers(method, path)
         answer = self.session.request(method, f"http://localhost{path}", json=body, headers=headers)
         assert answer.ok, (path, answer.text)
         return answer.json() if answer.content else None
@@ -221,6 +225,8 @@ def check_operation(subject: Subject, operation: Any, seed: int, examples: int) 
     @hypothesis.given(st.one_of(modes), mostly, mostly)
     def check(case: Any, is_aimed: bool, has_credential: bool) -> None:
         invalid = invalid_parts(case)
+        if credential == ADMIN and (case.headers or {}).get(MANAGE_HEADER) != "true":
+            invalid.pop("headers", None)  # The document cannot say that this token needs none.
         if is_aimed:
             subject.aim(case)
         subject.confine(case)

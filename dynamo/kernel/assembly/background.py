@@ -11,6 +11,7 @@ from dynamo.kernel.background.moved_state import PartitionState, StateCopyTracke
 from dynamo.kernel.background.runner import Runner
 from dynamo.kernel.background.snapshot_hold import SnapshotHold
 from dynamo.kernel.background.task import Task
+from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.handover.gate import HandoverGate
@@ -100,8 +101,7 @@ class BackgroundTasks:
         )
         replica.local.handlers[TombstoneCandidates] = self.tombstone_collector.offer_candidates
 
-        losses = LossRecorder(buckets, cluster.refilling.evidence)
-        self._build_rebalancing(context, replica, isolated, losses, poll_s)
+        self._build_rebalancing(context, replica, isolated, buckets, poll_s)
         self._build_disk_repair(settings, env, buckets.defaults)
 
     def _build_rebalancing(
@@ -109,7 +109,7 @@ class BackgroundTasks:
         context: RepairContext,
         replica: ReplicaParts,
         isolated_files: IsolatedFiles,
-        losses: LossRecorder,
+        buckets: BucketCoordinator,
         poll_s: float,
     ) -> None:
         """Build the tasks of disk recovery and rebalancing."""
@@ -124,6 +124,7 @@ class BackgroundTasks:
         )
         standing = self._storage.standing
         journal = JournalInheritance(view, context.records, standing, clock)
+        losses = LossRecorder(buckets, cluster.refilling.evidence)
         self.disk_recovery = DiskRecovery(
             recovery_puller, node_state, standing, journal, losses, poll_s
         )
