@@ -73,6 +73,7 @@ class Cluster:
                 f"listen: {{api: 127.0.0.1:{api}, cluster: 127.0.0.1:{cluster}}}\n"
                 f"cluster: {{name: bench, seeds: [127.0.0.1:{ports[0][1]}], partitions: 64}}\n"
                 f"gossip: {{profile: {profile}}}\n"
+                "access: local\n"
             )
             self.nodes.append(Node(f"n{number}", folder, api, conf))
 

@@ -228,8 +228,8 @@ def start_nodes(
     are spread over `zones`, or else each has its own.
     """
     variables = {"DYNAMO_CLUSTER_ADMIN_TOKEN": ADMIN_TOKEN} if keys else {}
-    if keys or tls:
-        more += f"access: {'keys' if keys else 'open'}\n"
+    if keys:
+        more += "access: keys\n"
     if tls:
         cert, key = folder / CERTIFICATE, folder / "key.pem"
         write_certificate(cert, key)
@@ -317,11 +317,13 @@ def launch(
     s3 = "" if s3_port is None else f", s3: 127.0.0.1:{s3_port}"
     # Earlier releases do not know this key.
     several = f", processes: {processes}" if processes > 1 else ""
+    # Unlike `local`, every release knows this value.
+    access = "" if "access:" in more else "access: open\n"
     conf.write_text(
         f"node: {{name: {name}, data_dir: {name}, zone: {zone}{several}}}\n"
         f"listen: {{api: 127.0.0.1:{api}, cluster: 127.0.0.1:{cluster}{s3}}}\n"
         f"cluster: {{name: bench, seeds: [{told}]}}\n"
-        f"{more}"
+        f"{access}{more}"
     )
     command = [*twistd, *node_arguments(conf)]
     return Process(name, command, api, folder, **of_process)

@@ -81,6 +81,7 @@ def demo(folder: Path) -> Iterator[tuple[str, str]]:
             "listen": {"api": f"127.0.0.1:{ports[number]}", "cluster": seeds[number]},
             "cluster": {"name": "demo", "seeds": seeds},
             "gossip": {"profile": "local"},
+            "access": "local",
         }
         confs.append(folder / f"{name}.yaml")
         confs[-1].write_text(yaml.safe_dump(told))
