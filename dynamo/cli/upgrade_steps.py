@@ -120,6 +120,7 @@ def _check_buckets(session: Session) -> Iterator[CheckResult]:
             "note",
             f"The mirrors of {render_names(names)} will no longer override their target's default "
             "encryption with SSE-S3.",
-            "If the target uses KMS, allow the mirror's key kms:GenerateDataKey and kms:Decrypt. "
-            "If its policy demands an encryption header, allow s3:GetEncryptionConfiguration.",
+            "If the target uses KMS, allow the mirror's key kms:GenerateDataKey and kms:Decrypt, "
+            "and uploads without an encryption header. If its policy demands SSE-S3, allow "
+            "s3:GetEncryptionConfiguration.",
         )

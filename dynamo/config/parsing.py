@@ -127,8 +127,8 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
     if config.access == "local" and config.is_exposed:
         raise ConfigError(
             "access",
-            "is local, but other machines can reach listen.api, listen.s3 or listen.admin; use "
-            "keys, as `dynamo expand` does, or listen on 127.0.0.1",
+            "is local, but other machines can reach listen.api, listen.s3 or listen.admin; write "
+            "`access: keys`, or listen on 127.0.0.1",
         )
     return config
 

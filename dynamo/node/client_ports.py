@@ -86,7 +86,8 @@ def _advise_local_access(
     describe: Callable[[BaseException, bytes], HttpResponse], error: BaseException, path: bytes
 ) -> HttpResponse:
     if isinstance(error, AccessDenied) and error.code in ("no_credentials", "unknown_key"):
-        error.advice = "To serve this machine without keys, set `access: local` on the node."
+        advice = "To serve this machine without keys, set `access: local` on the node."
+        error.args = (f"{error} {advice}",)  # S3's errors do not show `error.advice`.
     return describe(error, path)
 
 

@@ -79,9 +79,14 @@ def test_a_service_has_its_own_directory_and_also_looks_beside_its_configuration
         file.unlink()
 
 
-def test_init_orders_a_new_store():
-    remember()
+def test_init_creates_no_second_store_until_its_advice_is_followed():
+    file = remember()
     Path("node.yaml").unlink()
-    result = run_command("init", "--no-start", "--name=n1", "--address=127.0.0.1")
-    assert result.exit_code == 0
+    arguments = ("init", "--no-start", "--name=n1", "--address=127.0.0.1")
+    result = run_command(*arguments)
+    assert result.exit_code == 2
+    assert f"`rm {file}`" in result.stderr
+    assert [path.name for path in Path().iterdir()] == [file.name]
+    file.unlink()
+    assert run_command(*arguments).exit_code == 0
     assert start().starts_cluster

@@ -79,9 +79,10 @@ def test_the_owner_of_a_bucket_needs_it_and_the_admin_does_not(header):
     assert send(store, ROOT, "DELETE /v1/buckets/box?purge=true", header=HEADER)[0] == 204
 
 
-def test_the_json_of_a_copy_is_no_form(open_store):
+@pytest.mark.parametrize("start", [b"", b" ", b"\r\n\t", b"\xef\xbb\xbf"])
+def test_the_json_of_a_copy_is_no_form(open_store, start):
     """`curl -d` labels JSON as a form, and a name can lead a copy to the form API."""
-    body = b'{"bucket": "box", "key": "a&name=box&"}'
+    body = start + b'{"bucket": "box", "key": "a&name=box&"}'
     data = request(
         "", "POST /delete/bucket/", body, content_type="application/x-www-form-urlencoded"
     )

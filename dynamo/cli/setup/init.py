@@ -209,9 +209,11 @@ def _allow_local_clients(conf: str, values: dict[str, Any]) -> None:
 def _write_config(conf: str, values: dict[str, Any]) -> Config:
     """Write the configuration file and the secret. On error, remove the configuration again."""
     from dynamo.config.environment import referenced_variables
-    from dynamo.config.first_start import has_store
+    from dynamo.config.first_start import has_store, is_data_dir_unused
+    from dynamo.config.schema import ConfigError
     from dynamo.config.secret_files import has_literal_secrets
     from dynamo.config.secret_folder import SecretFolder
+    from dynamo.config.store_memory import describe_lost_store
     from dynamo.config.yaml_file import load, resolve_config
     from dynamo.config.yaml_text import dump_yaml
 
@@ -230,8 +232,9 @@ def _write_config(conf: str, values: dict[str, Any]) -> Config:
         config = load(
             conf, host_name=socket.gethostname(), environ=referenced_variables(values, os.environ)
         )
-        if config.earlier_store is not None and not config.cluster.seeds:
-            config.earlier_store.unlink()  # It belongs to a former file, and this orders a store.
+        is_new_store = is_data_dir_unused(config.node.data_dir) and not config.cluster.seeds
+        if is_new_store and config.earlier_store is not None:
+            raise ConfigError("node.data_dir", describe_lost_store(config))
         if secret:
             _store_secret(config, secret)
         # Without a secret or a name, the first start would take the directory for a lost one.

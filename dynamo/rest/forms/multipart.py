@@ -183,7 +183,8 @@ async def read_fields(request: Request) -> dict[str, bytes]:
     body = await read_small_body(request, URLENCODED_BYTES_MAX, "form")
     content_type, _ = parse_options_header(request.header(b"content-type") or "")
     # `curl -d` calls JSON a form too, and a file's name can lead a copy here, with `&name=` in it.
-    if body and (content_type != "application/x-www-form-urlencoded" or body.startswith(b"{")):
+    is_json = b"{" in body.partition(b"&")[0].partition(b"=")[0]
+    if body and (content_type != "application/x-www-form-urlencoded" or is_json):
         raise BadRequest(
             "bad_form", "Send multipart/form-data or application/x-www-form-urlencoded."
         )

@@ -139,13 +139,16 @@ def test_the_last_snapshot_with_an_excluded_bucket_is_pruned_only_with_consent(s
     assert "intact" in site.run("check dir").stderr
 
 
-def test_the_last_snapshot_with_a_small_deleted_bucket_needs_consent_too(site):
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_the_last_snapshot_with_a_small_deleted_bucket_needs_consent_too(site, is_recreated):
     for name in ("small", "empty"):
         site.s3.make_bucket(name)
     site.s3.put("a", b"a", "small")
     run_daily(site, 1, "--keep 3d")
     for name in ("small", "empty"):
         site.s3.call("DELETE", f"/v1/buckets/{name}?purge=true", status=204)
+        if is_recreated:
+            site.s3.make_bucket(name)
     run_daily(site, 3)
     pass_days(site, 0.2)
     assert "No other snapshot has small." in site.run("make dir").stderr

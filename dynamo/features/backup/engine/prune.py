@@ -6,6 +6,7 @@ The caller holds the writers' lock, so no backup starts to reference a blob in b
 import shlex
 from collections.abc import Callable, Collection, Iterator
 from contextlib import closing, suppress
+from operator import attrgetter
 from typing import NamedTuple
 
 import attrs
@@ -99,14 +100,15 @@ class Pruner:
     def _find_last_buckets(self, times: Collection[int], expired: Collection[int]) -> set[str]:
         """Return the buckets that have files in an expired snapshot, and are in no other."""
         retained = (self.repo.read_snapshot(time_ms) for time_ms in times if time_ms not in expired)
-        kept_names = {state.bucket.name for snapshot in retained for state in snapshot.buckets}
+        identify = attrgetter("bucket.name", "bucket.created_ms")  # A name may be used again.
+        kept = {identify(state) for snapshot in retained for state in snapshot.buckets}
         names: set[str] = set()
         for time_ms in expired:
             with suppress(BackupFileDamaged):
                 names.update(
                     state.bucket.name
                     for state in self.repo.read_snapshot(time_ms).buckets
-                    if state.bucket.name not in kept_names
+                    if identify(state) not in kept
                     and pages.sum_totals(self.repo, (state,)).versions
                 )
         return names

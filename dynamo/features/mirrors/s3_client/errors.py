@@ -20,8 +20,8 @@ _TARGET_WIDE_CODES = frozenset(
 
 _GENERIC_DENIAL = re.compile(r"(access denied|not entitled|forbidden.*)?\.?", re.IGNORECASE)
 _ENCRYPTION_ADVICE = (
-    "With a KMS key it also needs kms:GenerateDataKey, and with a policy that demands encryption "
-    "s3:GetEncryptionConfiguration."
+    "With a KMS key it also needs kms:GenerateDataKey, and a policy that allows uploads without an "
+    "encryption header. If a policy demands SSE-S3, it needs s3:GetEncryptionConfiguration."
 )
 _NEW_KEY_ADVICE = "Give the mirror a new key with `dynamo mirror add` or `dynamo remote add`."
 
