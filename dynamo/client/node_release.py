@@ -10,7 +10,7 @@ from dynamo.client.failure import Failure
 from dynamo.text.phrases import escape_control_chars
 from dynamo.text.releases import OLDEST_RELEASE, release_sort_key
 
-RELEASE_ADVICE = f"Check that the node runs release {OLDEST_RELEASE} or later."
+RELEASE_ADVICE = "If the node runs an older release than this program, upgrade it."
 
 
 class UnsupportedRelease(Failure):

@@ -78,7 +78,7 @@ class NodeMonitoring:
             [IdentityProblemSource(cluster.view), self._losses, *features.problem_sources],
             startup_sources=features.startup_sources,
         )
-        self._problems = HostProblemCollector(features.processes, self.self_check)
+        self._problems = HostProblemCollector(features.processes, self.self_check, self._losses)
         self.readiness = ReadinessCheck(self.self_check)
         self.health = HealthCollector(self.readiness, self._problems)
         self._health_api = HealthApi(self.health, env.wall_clock)

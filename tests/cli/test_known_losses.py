@@ -29,12 +29,13 @@ def test_the_checks_fail_until_the_loss_is_accepted():
         result = run_command(session, send, line, "", {})
         return result.exit_code, " ".join(result.output.split())
 
-    for line in ("status", "wait", "scrub", "doctor"):
+    for line in ("status", "wait", "scrub", "scrub n1", "scrub --bucket scratch", "doctor"):
         status, output = run(line)
         assert status == EXIT_CRITICAL, output
         assert "Files of scratch may be lost: the recovery of n3" in output
     assert "dynamo backup restore" in output
     assert "dynamo ring accept-loss" in output
+    assert run("scrub --bucket photos")[0] == 0
 
     assert run("ring accept-loss") == (0, "Accepted the loss of files in scratch.")
     assert run("ring accept-loss") == (0, "No loss is waiting to be accepted.")

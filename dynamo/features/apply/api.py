@@ -73,6 +73,10 @@ class ApplyApi:
             rules = rules_of(bucket)
             if rules.has_acls and rules.acl.is_public:
                 survey.public_acls.append(bucket.name)
+            for grant in rules.acl.grants if rules.has_acls else ():
+                if grant.grantee != rules.acl.owner:
+                    grants = survey.acl_grants.setdefault(bucket.name, {})
+                    grants.setdefault(grant.grantee, []).append(grant.permission)
             if is_open:
                 survey.public_buckets.append(bucket.name)
             for key_id in sorted(self.keys.list_named(bucket)):

@@ -29,6 +29,8 @@ def read_state(client: NodeClient, declaration: Declaration, now: float) -> Stat
         if (bucket := _get_optional(client, make_path("buckets", name))) is not None:
             if entry := declaration.buckets.get(name):
                 bucket |= _read_settings(client, name, has_code="code" in entry.settings)
+            else:  # Its policy may let a declared key do more.
+                bucket["policy"] = _read_settings(client, name, has_code=False)["policy"]
             buckets[name] = bucket
     # The reads above have brought the node's lists up to date.
     keys = {key["id"]: key for key in fetch_keys(client)}

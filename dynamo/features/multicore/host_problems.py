@@ -18,7 +18,9 @@ from dynamo.ops.problems.rules.snapshot import (
     TimedProblem,
 )
 from dynamo.ops.problems.self_check import SelfCheck
+from dynamo.ops.redundancy.known_losses import KnownLosses
 from dynamo.runtime.outcomes import gather_results
+from dynamo.text.problem_reports import REPLICAS_LOST
 
 PER_PROCESS_CODES = frozenset(
     (
@@ -82,6 +84,7 @@ class HostProblemCollector:
 
     processes: LocalProcesses
     check: SelfCheck
+    losses: KnownLosses
 
     _peer_problems: dict[str, list[TimedProblem]] = attrs.field(factory=dict)
     _fetched_at: float = -inf
@@ -126,6 +129,8 @@ class HostProblemCollector:
         return sorted(merged, key=lambda timed_problem: urgency_key(timed_problem[0]))
 
     def list_subjects(self, problem: Problem) -> tuple[Subject, ...]:
+        if problem.code == REPLICAS_LOST:
+            return self.losses.list_subjects()
         return self.check.redundancy.list_subjects(problem)
 
     def partitions(self) -> Partitions:

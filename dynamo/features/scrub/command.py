@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from dynamo.cli_support.completion import complete_member
+from dynamo.cli_support.known_losses import fetch_known_losses
 from dynamo.cli_support.path_arguments import BUCKET_NAME
 from dynamo.cli_support.roster import (
     describe_absence,
@@ -30,7 +31,6 @@ from dynamo.client.failure import (
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.paging import paginate
 from dynamo.text.phrases import escape_control_chars, format_count, render_size
-from dynamo.text.problem_reports import REPLICAS_LOST
 
 Json = Mapping[str, Any]
 
@@ -79,8 +79,7 @@ def command(session: Session, name: str | None, bucket: str | None) -> None:
     result = scrub.result()
     if name is None and bucket is None:
         result["redundancy"] = client.request("GET", "/v1/redundancy").json()
-        problems = client.request("GET", "/v1/problems", {"scope": "node"}).json()["problems"]
-        result["losses"] = [p["says"] for p in problems if p["code"] == REPLICAS_LOST]
+    result["losses"] = fetch_known_losses(client, bucket)
     if session.as_json:
         click.echo(json.dumps(result, ensure_ascii=False))
     else:
@@ -197,7 +196,7 @@ class _ScrubRun:
 def _exit_status(result: Json) -> int:
     redundancy = result.get("redundancy", {"state": "healthy", "settled": True})
     states = {subject["state"] for subject in (*result["files"], redundancy)}
-    if result.get("losses") or states & {"lost", "unavailable"}:
+    if result["losses"] or states & {"lost", "unavailable"}:
         return EXIT_CRITICAL
     is_clean = not (result["files"] or result["tables"] or result["unverified"])
     return 0 if is_clean and redundancy["settled"] else EXIT_WARNING
@@ -230,7 +229,7 @@ def _print_result(result: Json) -> None:
                 " ".join([f"Redundancy: {redundancy['state']}.", *redundancy["reasons"]])
             )
         )
-    for loss in result.get("losses", ()):
+    for loss in result["losses"]:
         click.echo(f"{escape_control_chars(loss)} No scrub can list them. See `dynamo doctor`.")
     for state, advice in _ADVICE.items():
         if state in states:

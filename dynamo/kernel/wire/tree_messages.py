@@ -18,7 +18,7 @@ class TreeRootsReply(PeerReply, frozen=True, tag=9):
     full, or the sender is recovering too. The sender has to pull them from every other owner."""
 
     emptied: tuple[int, ...] = ()
-    """The partitions that the peer has lost with its disk, and not restored from an intact one."""
+    """The partitions that the peer has lost with its disk, or has yet to get for a raised N."""
 
 
 class TreeRoots(PeerRequest[TreeRootsReply], frozen=True, tag=12):

@@ -44,7 +44,7 @@ class BaseProblemJson(msgspec.Struct):
 
 class ProblemJson(BaseProblemJson, omit_defaults=True):
     subjects: tuple[Subject, ...] = ()
-    """What `files_lost` and `redundancy_degraded` are about. Of many files, it has examples."""
+    """What a problem of lost files or replicas is about. Of many files, it has examples."""
 
 
 class ProblemsJson(msgspec.Struct):

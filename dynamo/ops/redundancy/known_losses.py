@@ -14,7 +14,7 @@ from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.losses import LOSS_PREFIX, StoredLoss
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem, Remedy, Subject
 from dynamo.rest.parameters import NO_PARAMETERS, read_query
 from dynamo.text.phrases import render_names
 from dynamo.text.problem_reports import REPLICAS_LOST
@@ -76,6 +76,10 @@ class KnownLosses:
             f"not listed. The affected buckets are: {render_names(names, NAMED_BUCKETS_MAX)}.",
             (Remedy(restore), _ACCEPT),
         )
+
+    def list_subjects(self) -> tuple[Subject, ...]:
+        names = self._list_buckets(self._entries.values())
+        return tuple(Subject("damaged_bucket", name) for name in names)
 
     def _list_buckets(self, entries: Iterable[Bucket]) -> list[str]:
         """Return the names of the affected buckets, without those that have been purged."""

@@ -32,7 +32,15 @@ class LossWatch:
 
     _reported_buckets: set[str] = attrs.field(factory=set)
     _states: dict[str, Bucket] = attrs.field(factory=dict)
+    _copies: dict[str, int | None] = attrs.field(factory=dict)
+    _has_new_owners: bool = False
+    """True once a replication factor has changed, so that an owner may have lacked its replicas."""
+
     _ring: Ring | None = None
+
+    def start(self) -> None:
+        """Note the replication factors before the first step."""
+        self._read_placement()
 
     @contextmanager
     def watch_damage(self, members: Collection[str], cause: Cause, since: float) -> Iterator[None]:
@@ -42,9 +50,7 @@ class LossWatch:
             yield
         cluster = self.cluster
         present_members = (name for name in members if name in cluster.drives)
-        emptied = [
-            name for name in present_members if not cluster.directory_of(name).is_established
-        ]
+        emptied = list(filter(self._is_emptied, present_members))
         if not emptied or self._ring is None:
             return
         self._emptied_at |= dict.fromkeys(emptied, cluster.world.elapsed())
@@ -58,6 +64,9 @@ class LossWatch:
             node = self.cluster.world.node(host)
             self._ring = node.view.ring
             self._states = {b.name: b for b in node.kernel.storage.buckets.by_id.values()}
+        for name, state in self._states.items():
+            copies = state.properties.n
+            self._has_new_owners |= self._copies.setdefault(name, copies) != copies
 
     def _note_exposed_buckets(self, ring: Ring) -> None:
         for name, state in self._states.items():
@@ -83,11 +92,12 @@ class LossWatch:
 
     def _has_lost_replica(self, member: str, write: Write) -> bool:
         """Return True if a member was emptied after it should have got the write, and still is."""
-        cluster = self.cluster
-        return self._emptied_at.get(member, -inf) > write.stored_at + REPLICATION_S and (
-            not cluster.directory_of(member).is_established
-            or read_is_emptied(cluster.drives[member].view())
-        )
+        emptied_at = self._emptied_at.get(member, -inf)
+        return emptied_at > write.stored_at + REPLICATION_S and self._is_emptied(member)
+
+    def _is_emptied(self, member: str) -> bool:
+        is_established = self.cluster.directory_of(member).is_established
+        return not is_established or read_is_emptied(self.cluster.drives[member].view())
 
     def accept(self) -> bool:
         """Run `dynamo ring accept-loss`, and check that each of its buckets was exposed."""
@@ -95,10 +105,14 @@ class LossWatch:
         response = self.cluster.request(host, "POST", "/v1/cluster/accept-loss")
         if response.status != 200:
             return False
+        self._read_placement()
         for name in msgspec.json.decode(response.body)["buckets"]:
             self._reported_buckets.add(name)
             symptom = "is reported as lost, although each partition has kept an owner"
-            self.checks.judge("I37", name not in self._exposed_buckets, None, name, symptom)
+            if name not in self._exposed_buckets and self._has_new_owners:
+                self.checks.record_skip("I37", "replication factor changed")
+            else:
+                self.checks.judge("I37", name not in self._exposed_buckets, None, name, symptom)
         return True
 
     def check_reports(self) -> None:

@@ -196,6 +196,7 @@ class CombinedRun:
             world.run_for(0.05)
         world.run_for(self._rng.choice((0.5, 4.0)))  # Some runs start while erasure coding.
         self._checks.record_first_writes()
+        self._losses.start()
         for feature in OPTIONS.keys() & features:
             self._overlaps.add_feature(feature)
         return True

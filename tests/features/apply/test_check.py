@@ -157,6 +157,25 @@ def test_an_undeclared_policy_that_lets_a_reader_write_is_a_difference(holder) -
     assert_differs(app, PLAIN, "policy lets it write BUCKET/.")
 
 
+def test_a_policy_counts_without_naming_the_reader_and_without_an_entry_of_its_bucket() -> None:
+    app = Application(CommandedS3Cluster(1))
+    app.apply(PLAIN)
+    condition = {"StringEquals": {"aws:username": app.key}}
+    app.run("bucket policy BUCKET -", make_policy("PutObject", Principal="*", Condition=condition))
+    for text in (PLAIN, "keys: {KEY: {read: [BUCKET]}}"):
+        assert_differs(app, text, "policy lets it write BUCKET/.")
+
+
+def test_an_acl_that_lets_a_reader_write_is_a_difference() -> None:
+    app = Application(CommandedS3Cluster(1))
+    app.apply(PLAIN)
+    path = app.fill("/BUCKET?acl")
+    assert app.cluster.s3("PUT", path, x_amz_grant_write=f"id={app.key}").status == 200
+    assert_differs(app, PLAIN, "The ACL of BUCKET grants it WRITE.")
+    assert app.cluster.s3("PUT", path, x_amz_acl="private").status == 200
+    check(app, PLAIN, 0)
+
+
 @pytest.mark.parametrize(
     ("settings", "declared"),
     [

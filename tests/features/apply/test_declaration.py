@@ -219,9 +219,13 @@ def test_expansion_of_a_long_value_is_limited(value) -> None:
 def test_rule_for_all_files_is_read_as_mc_exports_it() -> None:
     exported = {"Expiration": {"Days": 7}, "ID": "all", "Status": "Enabled"}
     text = json.dumps({"Rules": [exported]})
-    for value in (text, f"'{text}'"):
-        (entry,) = parse(bucket(f"lifecycle: {value}")).buckets.values()
-        assert entry.settings["lifecycle"] == {"Rules": [exported | {"Filter": {}}]}
+    declaration = parse_declaration(
+        bucket("lifecycle_file: rules.json"), {}, lambda _: text.encode()
+    )
+    (entry,) = declaration.buckets.values()
+    assert entry.settings["lifecycle"] == {"Rules": [exported | {"Filter": {}}]}
+    with pytest.raises(FileError, match="Filter or a Prefix"):  # It may be written by hand.
+        parse(bucket(f"lifecycle: {text}"))
 
 
 _texts = st.text(st.characters(codec="utf-8", exclude_characters="$<"), max_size=6)

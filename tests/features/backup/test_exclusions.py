@@ -5,6 +5,8 @@ from pathlib import Path
 import pytest
 
 from dynamo.features.backup.status_line import describe_last_backup
+from dynamo.kernel.rebalance.loss_recorder import LossRecorder
+from dynamo.kernel.ring.source_evidence import SourceEvidence
 from tests.features.backup.secured import Secured, statement
 from tests.features.backup.test_create import LARGE, pass_days, pieces
 from tests.features.backup.test_pruning import run_daily, snapshots
@@ -153,6 +155,20 @@ def test_the_last_snapshot_with_a_small_deleted_bucket_needs_consent_too(site, i
     pass_days(site, 0.2)
     assert "No other snapshot has small." in site.run("make dir").stderr
     assert len(snapshots()) == 5
+
+
+def test_nothing_is_pruned_unasked_while_the_cluster_reports_a_loss(site):
+    run_daily(site, 4, "--keep 3d")
+    buckets = site.s3.cluster.nodes[site.s3.names[0]].kernel.coordinator.buckets
+    recorder = LossRecorder(buckets, SourceEvidence())
+    recorder.begin()  # The only node has no other owner.
+    site.s3.cluster.run(recorder.record())
+    count = len(snapshots())
+    pass_days(site, 0.2)
+    assert "may be lost" in site.run("make dir").stderr
+    assert len(snapshots()) == count + 1
+    site.s3.call("POST", "/v1/cluster/accept-loss")
+    assert site.counts("make dir")["pruned"]
 
 
 @pytest.mark.long

@@ -98,6 +98,16 @@ def test_a_removal_with_accept_loss_is_an_acceptance():
     assert list_lost_buckets(fleet, (1, 3, 4)) == ""
 
 
+def test_raising_the_replication_factor_hides_no_loss():
+    fleet = form_cluster(one=1)
+    fleet.kill(4)
+    fleet.world.run_for(10)
+    call(fleet, "PATCH /v1/buckets/one", {"n": 3})
+    fleet.world.run_for(10)
+    empty(fleet, 4)
+    assert list_lost_buckets(fleet) == "one."
+
+
 def test_a_purged_bucket_is_no_longer_reported():
     fleet = form_cluster(one=1, other=1)
     empty(fleet, 4)

@@ -201,11 +201,9 @@ def _read_bucket(bucket: Value, read_file: FileReader) -> Entry:
 
     _check_bucket_name(bucket.name, bucket)
     fields = bucket.fields([*BUCKET_SETTINGS, *(f"{name}_file" for name in _BUCKET_DOCUMENTS)])
-    rule_values = fields["lifecycle"].walk() if "lifecycle" in fields else ()
-    is_json = all(value.is_quoted for value in rule_values if value.name == "Status")
     parsers: dict[str, Callable[[Any], Any]] = {
         "cors": documents.parse_cors,
-        "lifecycle": partial(documents.parse_lifecycle, is_json=is_json),
+        "lifecycle": partial(documents.parse_lifecycle, is_json="lifecycle_file" in fields),
         "policy": parse_policy,
     }
     settings = _read_options(fields, _BUCKET_OPTIONS)

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterable, Iterator
+from functools import cached_property
 from itertools import count
 from typing import Any
 
@@ -58,6 +59,12 @@ def export_state(state: State) -> Export:
 class _Exporter:
     state: State
     warnings: list[str] = attrs.field(factory=list)
+
+    @cached_property
+    def _state_without_policies(self) -> State:
+        """The state for checking a key's entry. The entries of the buckets have their policies."""
+        buckets = {name: {**bucket, "policy": None} for name, bucket in self.state.buckets.items()}
+        return attrs.evolve(self.state, buckets=buckets)
 
     def export_buckets(self) -> Iterator[tuple[str, Json]]:
         for name, bucket in sorted(self.state.buckets.items()):
@@ -120,7 +127,8 @@ class _Exporter:
         except FileError:
             return False
         keys = {name: self.state.keys[name]} if section == "keys" else {}
-        plan = make_plan(declaration, attrs.evolve(self.state, keys=keys), force=False)
+        state = self._state_without_policies if section == "keys" else self.state
+        plan = make_plan(declaration, attrs.evolve(state, keys=keys), force=False)
         is_named = name in declaration.buckets or name in declaration.keys
         return is_named and not (plan.steps or plan.blockers or plan.unmet)
 

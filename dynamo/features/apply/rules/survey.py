@@ -15,6 +15,9 @@ class AccessSurvey(msgspec.Struct):
     public_acls: list[str] = []
     """The buckets with a public ACL, even if a public access block ignores it."""
 
+    acl_grants: dict[str, dict[str, list[str]]] = {}
+    """By bucket and grantee, the permissions in an ACL, except those of the bucket's owner."""
+
     initial_keys: list[str] = []
     """The IDs of the cluster's first key and of its bootstrap keys."""
 

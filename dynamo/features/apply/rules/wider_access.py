@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.anonymous_access import as_bucket
-from dynamo.features.access.rules.bucket_rules import POLICY, rules_of
+from dynamo.features.access.rules.bucket_rules import POLICY
 from dynamo.features.access.rules.effective_access import evaluate_activity
 from dynamo.features.access.rules.entries import KeyPolicy, StoredKey
 from dynamo.features.apply.rules.declaration import ALL_BUCKETS, Declaration, Entry, Grant
@@ -16,6 +16,12 @@ _EXCEEDED_RIGHTS = {"read": ("read",), "write": ("read", "write"), "owner": ("re
 """For a right, the declared ones that it exceeds: by its kind, or by covering other files."""
 
 _RIGHTS_OF_ACTIVITIES = {"read": "read", "write": "write", "delete": "write", "configure": "owner"}
+_RIGHTS_OF_ACL_PERMISSIONS = {
+    "FULL_CONTROL": "owner",
+    "WRITE_ACP": "owner",
+    "WRITE": "write",
+    "READ": "read",
+}
 
 
 def find_exceeded_grant(key: Entry, grant: Grant) -> Grant | None:
@@ -41,7 +47,7 @@ def _includes(wider: Grant, grant: Grant) -> bool:
 def review_undeclared_policies(
     key: Entry, declaration: Declaration, state: State
 ) -> Iterator[Note]:
-    """Report the key's own policy, and the bucket policies that name it, if they allow more."""
+    """Report the key's own policy, and its buckets' policies and ACLs, if they allow more."""
     names = {grant.bucket for grant in key.grants}
     if ALL_BUCKETS in names:
         names = {*state.buckets, *declaration.buckets}
@@ -57,11 +63,23 @@ def review_undeclared_policies(
         if key_policy:
             yield from _compare(key, table, as_bucket(name, BucketProperties()), "Its policy")
         entry = declaration.buckets.get(name)
-        is_undeclared = entry is not None and "policy" not in entry.settings
+        is_undeclared = entry is None or "policy" not in entry.settings
         if is_undeclared and (text := state.buckets.get(name, {}).get("policy")):
             bucket = as_bucket(name, BucketProperties().with_documents(0, {POLICY: text}))
-            if (parsed := rules_of(bucket).policy) and key.name in parsed.key_ids:
-                yield from _compare(key, AccessTable(), bucket, "The bucket's policy")
+            yield from _compare(key, AccessTable(), bucket, "The bucket's policy")
+        yield from _compare_acl(key, name, state.survey.acl_grants.get(name, {}).get(key.name, []))
+
+
+def _compare_acl(key: Entry, bucket_name: str, permissions: list[str]) -> Iterator[Note]:
+    for permission, right in _RIGHTS_OF_ACL_PERMISSIONS.items():
+        grant = Grant(right, bucket_name, "")
+        if permission in permissions and (declared := find_exceeded_grant(key, grant)):
+            yield Note(
+                key.line_of(declared.right),
+                f"The key {key.name} may do more than {declared}. The ACL of {bucket_name} grants "
+                f"it {permission}. Set the ACL to `private` through S3.",
+            )
+            return
 
 
 def _compare(key: Entry, table: AccessTable, bucket: Bucket, source: str) -> Iterator[Note]:

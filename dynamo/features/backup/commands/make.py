@@ -321,9 +321,11 @@ class _BackupJob:
         return updated_snapshot
 
     def _approve_prune(self, plan: PrunePlan) -> bool:
-        if not plan.concern:
+        # The expired snapshots may have the only copies of files that the cluster has lost.
+        concern = " ".join([plan.concern, *self.client.fetch_known_losses()]).strip()
+        if not concern:
             return True
-        self.warnings.add(f"{plan.summary} {plan.concern}")
+        self.warnings.add(f"{plan.summary} {concern}")
         is_interactive = sys.stdin.isatty() and sys.stderr.isatty()
         if self.is_confirmed or (is_interactive and click.confirm("Prune?", err=True)):
             return True

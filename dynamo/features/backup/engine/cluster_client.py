@@ -4,6 +4,7 @@ from contextlib import closing
 
 import msgspec
 
+from dynamo.cli_support.known_losses import fetch_known_losses
 from dynamo.features.backup.rules import protocol
 from dynamo.features.backup.rules.manifest import Catalog
 from dynamo.features.record_transfer.client import (
@@ -33,6 +34,9 @@ class BackupClient(RecordClient):
         """Fetch the cluster's buckets, access keys and permissions. See `CatalogWanted`."""
         catalog: Catalog = self.send("catalog", protocol.CatalogWanted(known_digests), Catalog)
         return catalog
+
+    def fetch_known_losses(self) -> list[str]:
+        return fetch_known_losses(self._client)
 
     def record_backup(self, backup: LastBackup) -> None:
         """Report a complete backup to the cluster. Raises `Failure`."""

@@ -171,7 +171,7 @@ def _write_node_state(rebuilder: StoreRebuilder, inputs: RebuildInputs, txn: Tra
     actor_epochs.start_actor_epoch(txn, inputs.actor_epoch)
     layout = read_fact(txn, layout_store.LAYOUT_ROW)
     if layout is not None and not inputs.is_alone:
-        node_state.write_refill(txn)
+        node_state.write_refill(txn, is_emptied=rebuilder.outcome.has_unknown_losses)
         layout_store.record_lost_votes(txn, LAYOUT.decode(layout).version + 1)
 
 

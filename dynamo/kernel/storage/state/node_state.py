@@ -50,7 +50,7 @@ REFILL = b"refill"
 """A `meta` key that exists while this node recovers data from other nodes."""
 
 EMPTIED = ROW_FORMAT + b"emptied"
-"""The value of `REFILL` if the node has lost its whole disk."""
+"""The value of `REFILL` if the node has lost its disk, or records that it cannot name."""
 
 log = make_logger()
 
@@ -112,7 +112,7 @@ class NodeState:
     whose data it never had."""
 
     is_emptied: bool = False
-    """True while it is refilling because it has lost its whole disk."""
+    """True while it is refilling because it has lost its disk, or records that it cannot name."""
 
     refill_watchers: list[Callable[[], object]] = attrs.field(factory=list)
     """Callbacks for each start of data recovery, even if an earlier recovery is still running."""
