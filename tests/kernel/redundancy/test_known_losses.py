@@ -1,13 +1,16 @@
 """A loss of all replicas stays a problem until an operator accepts it."""
 
 import json
+from random import Random
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.kernel.ring.source_evidence import SourceEvidence
+from dynamo.kernel.storage.salvage.rebuild import StoreRebuilder
 from dynamo.sim.clients.http_client import request_bytes
+from dynamo.sim.faults import disks
 from tests.support.machine_fleet import MachineFleet
 
 ALL = (1, 2, 3, 4)
@@ -106,6 +109,21 @@ def test_raising_the_replication_factor_hides_no_loss():
     fleet.world.run_for(10)
     empty(fleet, 4)
     assert list_lost_buckets(fleet) == "one."
+
+
+@pytest.mark.parametrize("has_unknown_losses", [False, True])
+def test_a_rebuilt_store_with_unknown_losses_counts_as_emptied(monkeypatch, has_unknown_losses):
+    def complete(rebuilder, original=StoreRebuilder.complete):
+        original(rebuilder)
+        rebuilder.outcome.has_unknown_losses = has_unknown_losses
+
+    monkeypatch.setattr(StoreRebuilder, "complete", complete)
+    monkeypatch.setattr(disks, "DAMAGED_TABLE_SHARE", 0)
+    fleet = form_cluster(one=1, two=2)
+    fleet.kill(4)
+    fleet.restore(4, disks.damage_and_rebuild(fleet.snapshot(4), Random(1), 3, []))
+    fleet.start(4)
+    assert list_lost_buckets(fleet) == ("one." if has_unknown_losses else "")
 
 
 def test_a_purged_bucket_is_no_longer_reported():
