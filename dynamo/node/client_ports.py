@@ -6,7 +6,6 @@ from typing import Any
 
 from dynamo.config import Address, Config
 from dynamo.config.client_certificates import issue_chain
-from dynamo.errors import AccessDenied
 from dynamo.features.access.proxies import OpenNodeGuard
 from dynamo.features.access.rest_cors import RestCorsPolicy
 from dynamo.features.access.service import AccessControl
@@ -66,8 +65,7 @@ def build_client_ports(
         sites.append((listen.s3, _build_s3_site(kernel, access, s3, s3_guard)))
     for _, site in sites:
         site.trusted_proxies = TrustedProxies(trusted_proxies)
-        if access.may_be_meant_local:
-            site.describe_error = partial(_advise_local_access, site.describe_error)
+        site.describe_error = partial(_describe_with_advice, access, site.describe_error)
 
     def make_factory(site: Site) -> Any:
         if certificate is None:
@@ -82,12 +80,13 @@ def build_client_ports(
     return ClientPorts(reactor, sites, make_factory)
 
 
-def _advise_local_access(
-    describe: Callable[[BaseException, bytes], HttpResponse], error: BaseException, path: bytes
+def _describe_with_advice(
+    access: AccessControl,
+    describe: Callable[[BaseException, bytes], HttpResponse],
+    error: BaseException,
+    path: bytes,
 ) -> HttpResponse:
-    if isinstance(error, AccessDenied) and error.code in ("no_credentials", "unknown_key"):
-        advice = "To serve this machine without keys, set `access: local` on the node."
-        error.args = (f"{error} {advice}",)  # S3's errors do not show `error.advice`.
+    access.add_advice(error)
     return describe(error, path)
 
 

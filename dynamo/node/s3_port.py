@@ -47,4 +47,6 @@ def build_s3(kernel: Kernel, features: FeatureServices, readiness: ReadinessChec
     health = ClusterHealthChecker(kernel.coordinator, kernel.redundancy)
     minio = MinioRoutes(kernel.coordinator, readiness, health)
     sts = SecurityTokenService(identity.sessions, identity.web_identity, access.gate)
-    return S3Api(store, access.gate, hosts.names, operations, sites, minio, sts).app
+    return S3Api(
+        store, access.gate, hosts.names, operations, sites, minio, sts, access.add_advice
+    ).app

@@ -43,8 +43,8 @@ async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Clu
 def talk(port: int, data: bytes, awaited: int = 0) -> list[Response]:
     """Send all of the data. Return the responses until the node closes.
 
-    This side is closed after `awaited` responses. A busy node makes no change for a client that has
-    closed its side, so the responses to successful changes have to be awaited.
+    This side is closed after `awaited` responses. A node refuses the change of a client that has
+    closed its side, so the responses to changes have to be awaited.
     """
     with socket.create_connection(("127.0.0.1", port), timeout=SILENCE_S) as connection:
         connection.sendall(data)
@@ -53,6 +53,8 @@ def talk(port: int, data: bytes, awaited: int = 0) -> list[Response]:
             piece = connection.recv(65536)
             assert piece, got
             got += piece
+        if not awaited and data.startswith((b"PUT", b"POST")):
+            talk(port, request(b"GET /healthz"))  # After that, the node has begun this request.
         connection.shutdown(socket.SHUT_WR)
         while piece := connection.recv(65536):
             got += piece
@@ -240,7 +242,7 @@ def test_an_invalid_request_gets_the_documented_error(cluster: Cluster, case: st
     The error must not reveal paths of the server.
     """
     data, status, code = CASES[case]
-    answers = talk(cluster["n1"].api, data)
+    answers = talk(cluster["n1"].api, data, awaited=int(code != "incomplete_body"))
     assert answers, "the node said nothing"
     told = answers[0].json()
     is_problem = answers[0].headers["content-type"] == "application/problem+json"

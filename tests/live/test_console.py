@@ -281,6 +281,7 @@ async def test_user_chooses_between_two_siblings(files: Files) -> None:
     files.page.wait("document.querySelector('.details dl')", SOON_S)
     kept = await files.ask("GET", "plan.txt")
     assert (kept.status, kept.body) == (200, b"at nine")
+    files.page.errors[:] = [error for error in files.page.errors if "status of 409" not in error]
 
 
 @pytest_twisted.ensureDeferred

@@ -8,7 +8,7 @@ import pytest
 import pytest_twisted
 
 from tests.support.http import request_bytes
-from tests.support.processes import Cluster, until
+from tests.support.processes import Cluster, free_ports, until
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -30,7 +30,8 @@ async def start_with_file(cluster):
 
 @pytest_twisted.ensureDeferred
 async def test_a_single_node_assumes_neither_a_first_start_nor_local_clients(tmp_path):
-    cluster = Cluster(tmp_path, ["n1"], SETTINGS)
+    s3 = f"127.0.0.1:{free_ports(1)[0]}"
+    cluster = Cluster(tmp_path, ["n1"], {**SETTINGS, "listen": {"s3": s3}})
     node = cluster["n1"]
     try:
         await start_with_file(cluster)
@@ -45,6 +46,9 @@ async def test_a_single_node_assumes_neither_a_first_start_nor_local_clients(tmp
         await cluster.ready("n1")
         answer = await cluster.ask("n1", "GET", FILE)
         assert (answer.status, "set `access: local`" in answer.json()["detail"]) == (403, True)
+        for path in ("/", "/docs/a"):
+            answer = await cluster.client.ask("GET", f"http://{s3}{path}")
+            assert (answer.status, b"set `access: local`" in answer.body) == (403, True)
     finally:
         await cluster.close()
 

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from functools import partial
 
 from dynamo.config.first_start import Preparation
+from dynamo.errors import AccessDenied
 from dynamo.features.access.access_api import AccessApi
 from dynamo.features.access.bucket_access_api import BucketAccessApi
 from dynamo.features.access.credentials import Credentials
@@ -34,7 +35,7 @@ class AccessControl:
         coordinator = kernel.coordinator
         view = kernel.cluster.view
         self.requires_keys = config.requires_keys
-        self.may_be_meant_local = config.access is None and not config.is_exposed
+        self._may_be_meant_local = config.access is None and not config.is_exposed
         self.refuses_proxies = config.access == "local"
         self.proxy_problems = ProxyProblemSource(
             config.node.host, self.refuses_proxies and bool(config.http.trusted_proxies)
@@ -85,6 +86,13 @@ class AccessControl:
         access = AccessApi(keys_api, s3, config.cluster.name, nodes)
         report = BucketAccessApi(self.keys.table, self._kernel.coordinator, cluster.agreed_clock)
         return keys_api.app, LinksApi().app, policies.app, access.app, report.app
+
+    def add_advice(self, error: BaseException) -> None:
+        """Name `access: local` in a denial, if a node on loopback does not set `access`."""
+        if not (self._may_be_meant_local and isinstance(error, AccessDenied)):
+            return
+        if error.code in ("no_credentials", "unknown_key"):
+            error.advice = "To serve this machine without keys, set `access: local` on the node."
 
 
 def _list_api_addresses(view: Membership) -> Iterator[str]:

@@ -1,6 +1,7 @@
 """Reads the state of what a declaration names, and sends the steps of a plan."""
 
 import json
+from collections.abc import Iterable
 from typing import Any
 
 import msgspec
@@ -29,8 +30,6 @@ def read_state(client: NodeClient, declaration: Declaration, now: float) -> Stat
         if (bucket := _get_optional(client, make_path("buckets", name))) is not None:
             if entry := declaration.buckets.get(name):
                 bucket |= _read_settings(client, name, has_code="code" in entry.settings)
-            else:  # Its policy may let a declared key do more.
-                bucket["policy"] = _read_settings(client, name, has_code=False)["policy"]
             buckets[name] = bucket
     # The reads above have brought the node's lists up to date.
     keys = {key["id"]: key for key in fetch_keys(client)}
@@ -68,9 +67,24 @@ def read_state(client: NodeClient, declaration: Declaration, now: float) -> Stat
         named_keys,
         survey,
         returning_keys,
+        other_settings=_read_other_settings(client, declaration, buckets),
         is_open=client.request("GET", "/v1/access").json()["access"] == "open",
         now=now,
     )
+
+
+def _read_other_settings(
+    client: NodeClient, declaration: Declaration, named_buckets: Iterable[str]
+) -> dict[str, Any]:
+    grants = (grant for key in declaration.keys.values() for grant in key.grants)
+    if any(grant.bucket == ALL_BUCKETS and grant.right != "owner" for grant in grants):
+        named_buckets = [b["name"] for b in client.request("GET", "/v1/buckets").json()["buckets"]]
+    paths = {
+        n: make_path("buckets", n, "settings")
+        for n in named_buckets
+        if n not in declaration.buckets
+    }
+    return {name: _get_optional(client, path) or {} for name, path in paths.items()}
 
 
 def _read_refusals(client: NodeClient, declaration: Declaration) -> dict[str, str]:

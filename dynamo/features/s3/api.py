@@ -1,6 +1,6 @@
 """Entry point of the S3 API: authenticates, validates and dispatches requests."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from twisted.internet.defer import CancelledError
 
@@ -99,6 +99,7 @@ class S3Api:
         sites: SiteHooks | None = None,
         minio: MinioRoutes | None = None,
         sts: StsHooks | None = None,
+        add_advice: Callable[[Exception], None] = lambda error: None,
     ) -> None:
         self._store = store
         self._gate = gate
@@ -106,6 +107,7 @@ class S3Api:
         self._sites = sites
         self._minio = minio
         self._sts = sts
+        self._add_advice = add_advice
         self._operations = OperationTable((*OPERATIONS, *extra_operations))
 
     @app.route("/<rest:path>", methods=METHODS)
@@ -131,6 +133,7 @@ class S3Api:
                     path=request.path,
                 )
             add_outcome_header(request, error)
+            self._add_advice(error)
             resource = request.path.decode("latin-1")
             return xml_error_response(error, resource, request_id, request.head.fields)
 

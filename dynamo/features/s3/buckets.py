@@ -5,7 +5,7 @@ import shlex
 from collections.abc import Mapping
 from contextlib import suppress
 
-from dynamo.errors import BucketExists, ResultReplaced
+from dynamo.errors import AccessDenied, BucketExists, ResultReplaced
 from dynamo.features.access.rules.acl import decode_acl, private_acl
 from dynamo.features.access.rules.bucket_rules import ACL, OWNERSHIP
 from dynamo.features.s3.access.acls import change_bucket_acl, read_bucket_acl_headers
@@ -48,7 +48,7 @@ operations = Operations()
 async def list_buckets(store: S3Store, call: S3Call) -> HttpResponse:
     access = call.access
     if access.is_limited and not access.key_id:
-        raise S3Error(403, "AccessDenied", "You need an access key to list buckets.")
+        raise AccessDenied("no_credentials", "You need an access key to list buckets.")
     all_buckets = await store.coordinator.list_buckets()
     access.require_list_buckets()
     prefix = call.query.get("prefix", "")

@@ -8,7 +8,9 @@ owner that is removed afterwards never answers, so its partitions are not record
 needs the operator's acceptance of the loss.
 """
 
+from collections.abc import Sequence
 from contextlib import suppress
+from functools import cache
 from itertools import batched
 
 import attrs
@@ -35,8 +37,11 @@ class LossRecorder:
     _copies: dict[bytes, int] = attrs.field(factory=dict)
     """The replication factor of each bucket that existed at the start, and is not recorded yet."""
 
-    _other_owners: dict[tuple[int, int], list[str]] = attrs.field(factory=dict)
+    _owners: dict[tuple[int, int], Sequence[str]] = attrs.field(factory=dict)
     """By partition and replication factor, for the partitions that this member owned."""
+
+    _abandoned: frozenset[str] = frozenset()
+    """The owners whose removal began before the recovery. It has not accepted this loss."""
 
     def begin(self) -> None:
         """Note what the lost disk should have had."""
@@ -45,8 +50,9 @@ class LossRecorder:
         self.has_begun = True
         self.evidence.clear()
         self._copies = {i: table.copies_of(i, view.ring.copies) for i in table.by_id}
-        self._other_owners = {
-            (partition, copies): [o for o in owners if o != view.name and not is_abandoned(view, o)]
+        self._abandoned = frozenset(n for n in view.layout.removed if is_abandoned(view, n))
+        self._owners = {
+            (partition, copies): owners
             for copies in set(self._copies.values())
             for partition in range(view.ring.partitions)
             if view.name in (owners := view.ring.owners(partition, copies))
@@ -55,26 +61,34 @@ class LossRecorder:
     def end(self) -> None:
         self.has_begun = False
         self._copies = {}
-        self._other_owners = {}
+        self._owners = {}
         self.evidence.clear()
 
     async def record(self) -> None:
         """Store the losses that the evidence proves so far. Raises the errors of the disk."""
-        lost_copies = {
-            copies
-            for (partition, copies), owners in self._other_owners.items()
-            if self.evidence.is_lost(partition, copies, owners)
-        }
-        bucket_ids = [i for i, copies in self._copies.items() if copies in lost_copies]
+        has_loss = cache(self._has_loss)
+        previous_copies = self.evidence.previous_copies
+        bucket_ids = [i for i, n in self._copies.items() if has_loss(n, previous_copies.get(i, n))]
         if not bucket_ids:
             return
         batches = batched(bucket_ids, BUCKETS_PER_ENTRY, strict=False)
         entries = [self._make_entry(batch) for batch in batches]
         await self.buckets.table.merge(entries)
-        self._copies = {i: n for i, n in self._copies.items() if n not in lost_copies}
+        for bucket_id in bucket_ids:
+            del self._copies[bucket_id]
         with suppress(DynamoError):  # Otherwise the next handshakes spread them.
             for entry in entries:
                 await self.buckets.register.publish(entry, self.buckets.make_deadline())
+
+    def _has_loss(self, copies: int, filled_copies: int) -> bool:
+        """Return True if a partition is lost. Only its first `filled_copies` owners had data."""
+        name = self.buckets.view.name
+        for (partition, count), owners in self._owners.items():
+            holders = set(owners[:filled_copies]) - self._abandoned
+            is_own = count == copies and name in holders
+            if is_own and self.evidence.is_lost(partition, copies, holders - {name}):
+                return True
+        return False
 
     def _make_entry(self, bucket_ids: tuple[bytes, ...]) -> Bucket:
         member = self.buckets.view.name

@@ -326,6 +326,7 @@ class PartitionPuller:
         reply = await self.context.fetch_roots(peer, op)
         if peer not in self.sources.copied:
             return  # The transfer was restarted meanwhile.
+        self.state.evidence.previous_copies.update(reply.awaited)
         self.incomplete_sources.update((partition, peer, copies) for partition in reply.incomplete)
         for partition, peer_root in zip(partitions, reply.roots, strict=True):
             local_root = records.merkle_index.root(copies, partition)

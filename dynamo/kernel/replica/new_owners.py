@@ -60,6 +60,13 @@ class RereplicationTracker:
             self._unsynced_cache[cache_key] = tuple(names)
         return self._unsynced_cache[cache_key]
 
+    def list_awaited(self, owner: str) -> tuple[tuple[bytes, int], ...]:
+        """Return the id and previous N of each bucket that this node has to get from `owner`."""
+        previous_copies = self.buckets.previous_copies.items()
+        return tuple(
+            (i, copies) for i, copies in previous_copies if owner in self.unsynced_owners(i)
+        )
+
     def sources(self, partition: int, copies: int) -> list[tuple[tuple[str, ...], tuple[str, ...]]]:
         """For each bucket being re-replicated, return the partition's previous owners, and those
         among them that this node has not synchronized with."""

@@ -168,19 +168,12 @@ class ReadDependencies:
         )
 
     def select_emptied(self, partitions: Iterable[int], copies: int) -> tuple[int, ...]:
-        """Return the partitions for which this node is no intact source of a disk recovery."""
-        return tuple(p for p in partitions if self._has_lost(p, copies) or self._is_new(p, copies))
-
-    def _has_lost(self, partition: int, copies: int) -> bool:
+        """Return the partitions for which this node is no intact source, after a lost disk."""
         if self.node_state.actor and not self.node_state.is_emptied:
-            return False
-        owners = self.view.ring.owners(partition, copies)
-        return not self.state.evidence.is_restored(partition, copies, owners)
-
-    def _is_new(self, partition: int, copies: int) -> bool:
-        """Return True if a raised replication factor has brought this node nothing so far."""
-        sources = self.new_owners.sources(partition, copies)
-        return any(unsynced_owners == old_owners for old_owners, unsynced_owners in sources)
+            return ()
+        owners_of = self.view.ring.owners
+        is_restored = self.state.evidence.is_restored
+        return tuple(p for p in partitions if not is_restored(p, copies, owners_of(p, copies)))
 
     def is_recovery_stalled(self, pair: Pair, *, is_paused: bool) -> bool:
         """Return True if a full disk blocks the recovery of data that other owners still have.

@@ -145,8 +145,9 @@ class MerkleTreeResponder:
             self._check_partition(partition)
         if op.basis and self._may_duplicate_handoff(op):  # Only anti-entropy sends a basis.
             return _empty_roots_reply(op)
-        # This comes first, because equal roots end a re-replication.
         emptied = self.read_dependencies.select_emptied(partitions, op.copies) if op.refills else ()
+        # This comes first, because equal roots end a re-replication.
+        awaited = self.read_dependencies.new_owners.list_awaited(op.sender) if op.refills else ()
         for partition, peer_root in zip(partitions, op.roots, strict=False):
             pair = (partition, op.sender, op.copies)
             # During disk recovery, the root would only reveal what is known to be missing.
@@ -163,7 +164,9 @@ class MerkleTreeResponder:
                 self.note_comparison(pair, local_root == peer_root, op.basis)
                 if op.unrepaired and local_root != peer_root:
                     self.exchanges.record_unrepaired(pair, op.unrepaired)
-        return tree_messages.TreeRootsReply(tuple(roots), tuple(incomplete_partitions), emptied)
+        return tree_messages.TreeRootsReply(
+            tuple(roots), tuple(incomplete_partitions), emptied, awaited
+        )
 
     def _handle_level(self, op: tree_messages.TreeLevel) -> PeerReply:
         shape = self.merkle_index.shape

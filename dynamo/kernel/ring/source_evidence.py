@@ -17,6 +17,9 @@ trees."""
 class SourceEvidence:
     """What the sources of a recovery have said about themselves."""
 
+    previous_copies: dict[bytes, int] = attrs.field(factory=dict)
+    """By bucket id, an earlier replication factor beyond which some owners have no replicas yet."""
+
     _emptied: set[Pair] = attrs.field(factory=set)
     _restored: set[Pair] = attrs.field(factory=set)
     """The pairs that were pulled completely while their source was intact."""
@@ -42,5 +45,6 @@ class SourceEvidence:
         )
 
     def clear(self) -> None:
+        self.previous_copies.clear()
         self._emptied.clear()
         self._restored.clear()

@@ -18,7 +18,11 @@ class TreeRootsReply(PeerReply, frozen=True, tag=9):
     full, or the sender is recovering too. The sender has to pull them from every other owner."""
 
     emptied: tuple[int, ...] = ()
-    """The partitions that the peer has lost with its disk, or has yet to get for a raised N."""
+    """The partitions that the peer has lost with its disk, and not restored from an intact one."""
+
+    awaited: tuple[tuple[bytes, int], ...] = ()
+    """The id and previous N of each bucket that the peer has yet to get from the sender, after
+    its N was raised."""
 
 
 class TreeRoots(PeerRequest[TreeRootsReply], frozen=True, tag=12):

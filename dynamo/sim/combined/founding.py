@@ -21,6 +21,10 @@ class FoundingWatch:
 
     _lineages: set[int] = attrs.field(factory=lambda: {0})
 
+    @property
+    def store_count(self) -> int:
+        return len(self._lineages - {0})
+
     def observe(self) -> None:
         """Check the stores that are new. This must follow each start of a process."""
         hosts = self.cluster.world.hosts.values()

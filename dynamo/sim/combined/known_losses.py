@@ -12,6 +12,7 @@ from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.state.node_state import read_is_emptied
 from dynamo.sim.combined.cluster import Cause, OperatedCluster
 from dynamo.sim.combined.durability import REPLICATION_S, DurabilityChecker
+from dynamo.sim.combined.founding import FoundingWatch
 from dynamo.sim.combined.ledger import Excuse, Ledger, Write
 
 
@@ -22,6 +23,7 @@ class LossWatch:
     cluster: OperatedCluster
     ledger: Ledger
     checks: DurabilityChecker
+    founding: FoundingWatch
 
     _emptied_at: dict[str, float] = attrs.field(factory=dict)
     _exposed_buckets: set[str] = attrs.field(factory=set)
@@ -32,9 +34,8 @@ class LossWatch:
 
     _reported_buckets: set[str] = attrs.field(factory=set)
     _states: dict[str, Bucket] = attrs.field(factory=dict)
-    _copies: dict[str, int | None] = attrs.field(factory=dict)
-    _has_new_owners: bool = False
-    """True once a replication factor has changed, so that an owner may have lacked its replicas."""
+    _fewest_copies: dict[str, int] = attrs.field(factory=dict)
+    """The lowest replication factor of each bucket. Further owners may have nothing yet."""
 
     _ring: Ring | None = None
 
@@ -64,13 +65,12 @@ class LossWatch:
             node = self.cluster.world.node(host)
             self._ring = node.view.ring
             self._states = {b.name: b for b in node.kernel.storage.buckets.by_id.values()}
-        for name, state in self._states.items():
-            copies = state.properties.n
-            self._has_new_owners |= self._copies.setdefault(name, copies) != copies
+            for name, state in self._states.items():
+                copies = state.properties.n or node.view.ring.copies
+                self._fewest_copies[name] = min(copies, self._fewest_copies.get(name, copies))
 
     def _note_exposed_buckets(self, ring: Ring) -> None:
-        for name, state in self._states.items():
-            copies = state.properties.n or ring.copies
+        for name, copies in self._fewest_copies.items():
             owner_lists = (ring.owners(partition, copies) for partition in range(ring.partitions))
             if any(self._emptied_at.keys() >= set(owners) for owners in owner_lists):
                 self._exposed_buckets.add(name)
@@ -105,12 +105,11 @@ class LossWatch:
         response = self.cluster.request(host, "POST", "/v1/cluster/accept-loss")
         if response.status != 200:
             return False
-        self._read_placement()
         for name in msgspec.json.decode(response.body)["buckets"]:
             self._reported_buckets.add(name)
             symptom = "is reported as lost, although each partition has kept an owner"
-            if name not in self._exposed_buckets and self._has_new_owners:
-                self.checks.record_skip("I37", "replication factor changed")
+            if name not in self._exposed_buckets and self.founding.store_count > 1:
+                self.checks.record_skip("I37", "members of two stores")  # They may share names.
             else:
                 self.checks.judge("I37", name not in self._exposed_buckets, None, name, symptom)
         return True

@@ -162,15 +162,28 @@ def test_a_policy_counts_without_naming_the_reader_and_without_an_entry_of_its_b
     app.apply(PLAIN)
     condition = {"StringEquals": {"aws:username": app.key}}
     app.run("bucket policy BUCKET -", make_policy("PutObject", Principal="*", Condition=condition))
-    for text in (PLAIN, "keys: {KEY: {read: [BUCKET]}}"):
+    for text in (PLAIN, "keys: {KEY: {read: [BUCKET]}}", "keys: {KEY: {read: ['*']}}"):
+        app.apply(text, status=1)
         assert_differs(app, text, "policy lets it write BUCKET/.")
 
 
-def test_an_acl_that_lets_a_reader_write_is_a_difference() -> None:
+def test_a_blocked_public_policy_gives_a_reader_nothing() -> None:
+    app = Application(CommandedS3Cluster(1))
+    app.apply(bucket(f"policy: {make_policy('GetObject', Principal='*')}"))
+    key = "keys: {KEY: {secret_env: APP_SECRET, read: [BUCKET/in/]}}"
+    assert "lets it read" in app.apply(key, status=1).stderr
+    app.apply(bucket("public_access_block: true") + key)
+    check(app, key, 0)
+
+
+@pytest.mark.parametrize(
+    "grantee", ["id=KEY", "uri=http://acs.amazonaws.com/groups/global/AuthenticatedUsers"]
+)
+def test_an_acl_that_lets_a_reader_write_is_a_difference(grantee) -> None:
     app = Application(CommandedS3Cluster(1))
     app.apply(PLAIN)
     path = app.fill("/BUCKET?acl")
-    assert app.cluster.s3("PUT", path, x_amz_grant_write=f"id={app.key}").status == 200
+    assert app.cluster.s3("PUT", path, x_amz_grant_write=app.fill(grantee)).status == 200
     assert_differs(app, PLAIN, "The ACL of BUCKET grants it WRITE.")
     assert app.cluster.s3("PUT", path, x_amz_acl="private").status == 200
     check(app, PLAIN, 0)

@@ -102,10 +102,11 @@ def test_a_removal_with_accept_loss_is_an_acceptance():
 
 
 def test_raising_the_replication_factor_hides_no_loss():
-    fleet = form_cluster(one=1)
+    fleet = form_cluster(one=1, two=2, three=3)
     fleet.kill(4)
     fleet.world.run_for(10)
-    call(fleet, "PATCH /v1/buckets/one", {"n": 3})
+    for name in ("one", "two"):
+        call(fleet, f"PATCH /v1/buckets/{name}", {"n": 3})
     fleet.world.run_for(10)
     empty(fleet, 4)
     assert list_lost_buckets(fleet) == "one."

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Iterable, Iterator
-from functools import cached_property
 from itertools import count
 from typing import Any
 
@@ -59,12 +58,6 @@ def export_state(state: State) -> Export:
 class _Exporter:
     state: State
     warnings: list[str] = attrs.field(factory=list)
-
-    @cached_property
-    def _state_without_policies(self) -> State:
-        """The state for checking a key's entry. The entries of the buckets have their policies."""
-        buckets = {name: {**bucket, "policy": None} for name, bucket in self.state.buckets.items()}
-        return attrs.evolve(self.state, buckets=buckets)
 
     def export_buckets(self) -> Iterator[tuple[str, Json]]:
         for name, bucket in sorted(self.state.buckets.items()):
@@ -127,8 +120,7 @@ class _Exporter:
         except FileError:
             return False
         keys = {name: self.state.keys[name]} if section == "keys" else {}
-        state = self._state_without_policies if section == "keys" else self.state
-        plan = make_plan(declaration, attrs.evolve(state, keys=keys), force=False)
+        plan = make_plan(declaration, attrs.evolve(self.state, keys=keys), force=False)
         is_named = name in declaration.buckets or name in declaration.keys
         return is_named and not (plan.steps or plan.blockers or plan.unmet)
 

@@ -48,6 +48,9 @@ class State:
     returning_keys: Collection[str] = ()
     """The new keys whose IDs are named by restored buckets, each of which the file covers."""
 
+    other_settings: Mapping[str, Json] = attrs.field(factory=dict)
+    """The settings of the undeclared buckets in which the file gives a key some rights."""
+
     is_open: bool = False
     now: float = 0.0
     """Unix time."""

@@ -1,10 +1,12 @@
 """Finds what lets a key do more in a bucket than the `read` or `write` that the file gives it."""
 
+import json
 from collections.abc import Iterator
 
 from dynamo.features.access.rules.access_table import AccessTable
+from dynamo.features.access.rules.acl import PUBLIC_GROUPS
 from dynamo.features.access.rules.anonymous_access import as_bucket
-from dynamo.features.access.rules.bucket_rules import POLICY
+from dynamo.features.access.rules.bucket_rules import BLOCK, POLICY
 from dynamo.features.access.rules.effective_access import evaluate_activity
 from dynamo.features.access.rules.entries import KeyPolicy, StoredKey
 from dynamo.features.apply.rules.declaration import ALL_BUCKETS, Declaration, Entry, Grant
@@ -50,7 +52,7 @@ def review_undeclared_policies(
     """Report the key's own policy, and its buckets' policies and ACLs, if they allow more."""
     names = {grant.bucket for grant in key.grants}
     if ALL_BUCKETS in names:
-        names = {*state.buckets, *declaration.buckets}
+        names = {*state.buckets, *state.other_settings, *declaration.buckets}
     key_policy = None if "policy" in key.settings else state.keys.get(key.name, {}).get("policy")
     table = AccessTable()
     if key_policy:
@@ -62,12 +64,17 @@ def review_undeclared_policies(
     for name in sorted(names):
         if key_policy:
             yield from _compare(key, table, as_bucket(name, BucketProperties()), "Its policy")
-        entry = declaration.buckets.get(name)
-        is_undeclared = entry is None or "policy" not in entry.settings
-        if is_undeclared and (text := state.buckets.get(name, {}).get("policy")):
-            bucket = as_bucket(name, BucketProperties().with_documents(0, {POLICY: text}))
+        settings = state.other_settings.get(name, {})
+        if entry := declaration.buckets.get(name):
+            settings = {**state.buckets.get(name, {}), **entry.settings}
+        block = settings.get("public_access_block") or {}
+        if settings.get("policy") and not (entry and "policy" in entry.settings):
+            documents_by_name = {POLICY: settings["policy"], BLOCK: json.dumps(block)}
+            bucket = as_bucket(name, BucketProperties().with_documents(0, documents_by_name))
             yield from _compare(key, AccessTable(), bucket, "The bucket's policy")
-        yield from _compare_acl(key, name, state.survey.acl_grants.get(name, {}).get(key.name, []))
+        grantees = {key.name} if block.get("ignore_public_acls") else {key.name, *PUBLIC_GROUPS}
+        acl = state.survey.acl_grants.get(name, {})
+        yield from _compare_acl(key, name, [p for each in grantees for p in acl.get(each, ())])
 
 
 def _compare_acl(key: Entry, bucket_name: str, permissions: list[str]) -> Iterator[Note]:
