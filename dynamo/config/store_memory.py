@@ -19,6 +19,9 @@ from dynamo.runtime.atomic_file import replace_file
 from dynamo.runtime.paths import exists, is_file
 from dynamo.runtime.systemd_service import MEMORY_VARIABLE
 
+_DESCRIPTOR_FOLDERS = (Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd"))
+"""A configuration in these is a redirection, such as `/dev/stdin`."""
+
 
 class StoreMemory(msgspec.Struct, frozen=True):
     """The content of the file. If it is unreadable, its existence still counts."""
@@ -31,7 +34,7 @@ class StoreMemory(msgspec.Struct, frozen=True):
 def with_store_memory(config: Config, environ: Mapping[str, str]) -> Config:
     """Return a loaded configuration with the path of the file, and with what the file says."""
     conf = config.file
-    if conf is None or not is_file(conf, if_unknown=False) or conf.is_relative_to("/dev"):
+    if conf is None or not is_file(conf, if_unknown=False) or conf.parent in _DESCRIPTOR_FOLDERS:
         return config
     name = f"{conf.name}.{config.node.name}.store"
     beside_conf = conf.with_name(name)

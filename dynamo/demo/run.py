@@ -57,6 +57,9 @@ async def _main(
     except ConfigError as error:
         screen.fault(str(error))
         raise SystemExit(1) from None
+    if unset := [node.conf for node in nodes if node.config.access is None]:
+        screen.fault(f"The demo has no access key. Add `access: local` to {unset[0]}.")
+        raise SystemExit(1)
     demo = Demo(reactor, nodes, launcher, screen, port)
     atexit.register(demo.session.close)
     raise SystemExit(await demo.run())

@@ -242,7 +242,8 @@ def test_an_invalid_request_gets_the_documented_error(cluster: Cluster, case: st
     The error must not reveal paths of the server.
     """
     data, status, code = CASES[case]
-    answers = talk(cluster["n1"].api, data, awaited=int(code != "incomplete_body"))
+    is_cut = code == "incomplete_body" or case == "half a head"
+    answers = talk(cluster["n1"].api, data, awaited=int(not is_cut))
     assert answers, "the node said nothing"
     told = answers[0].json()
     is_problem = answers[0].headers["content-type"] == "application/problem+json"

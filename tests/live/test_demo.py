@@ -50,6 +50,7 @@ def confs(folder: Path, *names: str) -> list[str]:
             f"cluster: {{seeds: [{seeds}]}}\n"
             "gossip: {profile: local}\n"
             "limits: {shutdown_grace: 0}\n"
+            "access: local\n"
         )
         paths.append(str(path))
     return paths
@@ -225,6 +226,13 @@ def test_an_invalid_configuration_is_reported_in_the_nodes_own_words(
     printed, _ = process.communicate(timeout=60)
     assert "bad.yaml, line 2: log.level: 'x' is not a level" in printed
     assert process.returncode == 1
+
+
+def test_a_node_that_would_require_keys_is_refused(tmp_path: Path, start: Start) -> None:
+    (tmp_path / "n1.yaml").write_text("listen: {api: 127.0.0.1:1, cluster: 127.0.0.1:2}\n")
+    process = start([str(tmp_path / "n1.yaml")])
+    printed, _ = process.communicate(timeout=60)
+    assert (process.returncode, "Add `access: local` to" in printed) == (1, True)
 
 
 def take_terminal() -> None:

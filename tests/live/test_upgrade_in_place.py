@@ -34,7 +34,7 @@ async def kill_and_read_back(cluster: Cluster, index: int) -> None:
 
 @pytest_twisted.ensureDeferred
 async def test_an_old_supervisor_starts_new_processes(tmp_path: Path) -> None:
-    settings = {"node": {"processes": 2}, "cluster": {"partitions": 16}}
+    settings = {"node": {"processes": 2}, "cluster": {"partitions": 16}, "access": "open"}
     cluster = Cluster(tmp_path, ["n1"], settings)
     cluster["n1"].code = code = LAST.unpack(tmp_path)
     cluster["n1"].command = TWISTD

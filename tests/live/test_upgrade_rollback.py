@@ -64,7 +64,8 @@ async def read_complete_report(cluster):
 @pytest_twisted.ensureDeferred
 async def test_the_named_release_runs_a_cluster_that_this_one_has_created(tmp_path):
     path = f"{BUCKET}/objects/key"
-    async with running(Cluster(tmp_path, ["n1"], {"cluster": {"partitions": 8}}), ROOT) as cluster:
+    settings = {"cluster": {"partitions": 8}, "access": "open"}
+    async with running(Cluster(tmp_path, ["n1"], settings), ROOT) as cluster:
         await require(cluster, "PUT", BUCKET, b'{"conflicts": "latest", "quorum": "strict"}')
         await require(cluster, "PUT", path, b"content", {"If-None-Match": "*"})
         report = await command(cluster, "doctor", "--rollback")

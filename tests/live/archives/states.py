@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar
 
+from dynamo import __version__
 from tests.live.archives.contents import SIZES, STRICT, make_body
 from tests.live.archives.deployment import (
     ADMIN,
@@ -215,7 +216,12 @@ class RingChange(State):
         assert await self._is_changing()
 
     async def check_without_late_node(self) -> None:
+        async def is_upgraded() -> bool:
+            views = [await self.cluster.members(name) for name in EARLY]
+            return all(members["n4"]["version"] == __version__ for members in views)
+
         await self._start_joiner()
+        await until(is_upgraded, "the others know that n4 is upgraded")
         await super().check_without_late_node()
         assert await self._is_changing()
 

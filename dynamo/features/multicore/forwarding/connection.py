@@ -13,6 +13,7 @@ from array import array
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from math import inf
 from typing import Any
 
 import msgspec
@@ -58,6 +59,10 @@ class Pass(LinkMessage):
     is_secure: bool
     stays_open: bool
 
+    silent_at: float
+    """The earliest time at which the client can have sent the request. Only processes of 1.0.0
+    read it and `sent_at`. They run beside newer ones if the package is upgraded in place."""
+
     has_socket: bool
     """True for writes, which pass the client's socket so the receiver can detect a disconnect."""
 
@@ -65,6 +70,9 @@ class Pass(LinkMessage):
 
     age_s: float = 0.0
     """The time since the sender received the request's headers."""
+
+    sent_at: float = inf
+    """When the sender queued this message, on the host's shared clock."""
 
 
 class Tickets(LinkMessage):

@@ -136,9 +136,11 @@ class ForwardingClient:
             (client.host, client.port),
             channel.isSecure(),
             channel.decide_keep_alive(),
+            channel.earliest_sent_at,
             handle is not None,
             channel.tls_version,
             now - request.started,
+            now,
         )
         self._link.send(message, handle)
         forwarded = self._forwarded[number] = ForwardedRequest(request, number, now, *fallbacks)
