@@ -1,6 +1,7 @@
 """Entry point of the S3 API: authenticates, validates and dispatches requests."""
 
 from collections.abc import Callable, Iterable
+from functools import partial
 
 from twisted.internet.defer import CancelledError
 
@@ -126,17 +127,7 @@ class S3Api:
         if unsupported_operations.is_for_s3_control(request.head):
             return unsupported_operations.reject_s3_control()
 
-        def render_error(error: Exception) -> HttpResponse:
-            if error_status(error) is None:
-                log.failure(
-                    "Unexpected error in an S3 request for {path!r}. The client got InternalError.",
-                    path=request.path,
-                )
-            add_outcome_header(request, error)
-            self._add_advice(error)
-            resource = request.path.decode("latin-1")
-            return xml_error_response(error, resource, request_id, request.head.fields)
-
+        render_error = partial(self._render_error, request, request_id)
         try:
             call = await self._read_call(request)
             if (
@@ -162,6 +153,17 @@ class S3Api:
             if request.startedWriting or isinstance(error, CancelledError):
                 raise
             return render_error(error)
+
+    def _render_error(self, request: Request, request_id: str, error: Exception) -> HttpResponse:
+        if error_status(error) is None:
+            log.failure(
+                "Unexpected error in an S3 request for {path!r}. The client got InternalError.",
+                path=request.path,
+            )
+        add_outcome_header(request, error)
+        self._add_advice(error)
+        resource = request.path.decode("latin-1")
+        return xml_error_response(error, resource, request_id, request.head.fields)
 
     async def _read_call(self, request: Request) -> S3Call:
         """Parse a request. The error for an invalid key or query gets the bucket's CORS headers."""
