@@ -52,7 +52,7 @@ first mirror wait papers
 
 echo "2. The first site burns. Clients turn to the second, which needs no command for that."
 stop first KILL
-rm -rf "$work/first"
+rm -rf "$work/first" "$work"/first.yaml*
 second cp papers/contract.txt -
 echo "the claim" | second cp - papers/insurance.txt
 second rm papers/draft.txt

@@ -98,12 +98,12 @@ def prepare_secrets(
     folder = folder or SecretFolder(config.node.data_dir)
     is_new = is_data_dir_unused(config.node.data_dir)
     has_no_cluster = not (other_seeds(config) or config.cluster.join_only)
+    if has_no_cluster:
+        config = _check_lone_store(config, is_new=is_new)
     starts_cluster = has_no_cluster and config.earlier_store is None
     is_first = is_new and starts_cluster
     needs_secret = not config.listen.cluster.is_loopback
     needs_admin = needs_secret or config.is_exposed or config.requires_keys
-    if is_new and has_no_cluster:
-        _refuse_lost_store(config)
     configured_secrets = config.cluster.secrets
     rotated = folder.read_rotated()
     config = with_effective_secret(config)
@@ -238,10 +238,17 @@ def _refuse_weak_secret(
     raise ConfigError("cluster.secret", f"{problem}. {advice}")
 
 
-def _refuse_lost_store(config: Config) -> None:
-    """Raise `ConfigError` if an empty node has had a store that no other node can give back."""
-    if config.earlier_store is not None and read_store_memory(config.earlier_store).is_alone:
+def _check_lone_store(config: Config, *, is_new: bool) -> Config:
+    """Raise `ConfigError` if an empty node has had a store that no other node can give back.
+
+    Such a node never waits for its store. If its directory is used but has no ring, a rebuild of
+    the damaged database has lost that.
+    """
+    if config.earlier_store is None or not read_store_memory(config.earlier_store).is_alone:
+        return config
+    if is_new:
         raise ConfigError("node.data_dir", describe_lost_store(config))
+    return msgspec.structs.replace(config, earlier_store=None)
 
 
 def _refuse_lost_directory(config: Config, folder: SecretFolder) -> None:

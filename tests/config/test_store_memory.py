@@ -37,7 +37,7 @@ def test_a_node_that_was_alone_refuses_to_start_until_its_advice_is_followed():
         start()
     assert not Path("data").exists()
     Path("data/n1/store").mkdir(parents=True)
-    assert not start().starts_cluster
+    assert start().config.earlier_store is None, "a rebuilt store would wait for ever"
     shutil.rmtree("data")
     file.unlink()
     assert start().starts_cluster

@@ -93,7 +93,9 @@ def run_embedded_node(source: str) -> str:
 
 
 def test_the_embedded_node_still_runs() -> None:
-    printed = run_embedded_node((LAST.code / "examples" / "embedded_node.py").read_text())
+    program = (LAST.code / "examples" / "embedded_node.py").read_text()
+    # This is the changelog's step for a node without keys.
+    printed = run_embedded_node(program.replace('"listen":', '"access": "open", "listen":'))
     assert printed.endswith("stored by a program that is its own server")
 
 

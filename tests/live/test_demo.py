@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
+from urllib.error import HTTPError
 from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
@@ -269,8 +270,12 @@ def test_demo_survives_a_node_failure_without_errors(tmp_path: Path, start: Star
     terminal.wait_for(r"[1-9]\d* files? written and read each second, \S*0 failed")
     url = f"http://127.0.0.1:{options[-1]}/v1/buckets"
     through_forwarded_port = Request(url, headers={"X-Forwarded-For": "192.0.2.7"})
-    with build_opener(ProxyHandler({})).open(through_forwarded_port, timeout=WAIT_S) as response:
+    opener = build_opener(ProxyHandler({}))
+    with opener.open(url, timeout=WAIT_S) as response:
         assert response.status == 200
+    with pytest.raises(HTTPError, match="403") as refusal:
+        opener.open(through_forwarded_port, timeout=WAIT_S)
+    refusal.value.close()
     os.write(terminal.main, b"k")
     terminal.wait_for("n3 was killed")
     terminal.wait_for(r"[1-9]\d* hints are stored for it on")

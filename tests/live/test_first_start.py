@@ -85,11 +85,10 @@ def test_one_command_adds_a_node_to_a_cluster_without_a_secret(
     one.leave_running(
         f"dynamo init --name n1 {secret}", until="The cluster was bootstrapped with n1"
     )
-    one.run("sed -i '/^cluster:/,/null/d' node.yaml")  # As under a release without secrets.
     invitation = one.run("dynamo invite").strip()
     assert invitation == (
         "dynamo init --join 10.9.0.1:7001 --set cluster.join_only=true "
-        "--set repair.rebuild_after=1h --set access=open"
+        "--set 'cluster.secret=[null]' --set repair.rebuild_after=1h --set access=open"
     )
     other.leave_running(f"{invitation} --name n2", until="n2 has joined the cluster")
     assert other.run("curl -s http://10.9.0.2:8001/v1/buckets") == '{"buckets":[],"partial":false}'

@@ -200,7 +200,7 @@ def administer(send: Send, site: Site, disk: Path) -> None:
     post("/v1/keys/{key_id}/disable")
     post("/v1/apply/check", steps=[{"bucket": "saved", "settings": {"versioning": "on"}}])
     send("GET", "/v1/apply/survey", b"")
-    post("/v1/cluster/accept-loss")
+    send("POST", "/v1/cluster/accept-loss", b"")
 
     first, *_, last = site.names
     for node in site.cluster.up:

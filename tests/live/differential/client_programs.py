@@ -151,7 +151,8 @@ def main():
                 results[program.__name__] = {"error": traceback.format_exc()}
         for bucket in ("app", "strict", "scratch"):
             # Unlike `recursive`, every build takes `purge`.
-            client.request("DELETE", f"/v1/buckets/{bucket}?purge=true", accept=(404,))
+            path = f"/v1/buckets/{bucket}?purge=true"
+            client.request("DELETE", path, headers={"Dynamo-Manage": "true"}, accept=(404,))
     print(json.dumps(results))
 
 

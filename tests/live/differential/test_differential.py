@@ -137,6 +137,10 @@ async def test_programs_keep_their_effect_with_the_client_of_each_build(builds, 
             name: await deferToThread(run_programs, code, urls, tmp_path)
             for name, code in builds.items()
         }
+    # The first step of the changelog: the old client sends no `Dynamo-Manage`.
+    assert outcomes[CANDIDATE].pop("delete_a_bucket").succeeded
+    for release in COMPARED:
+        assert "Dynamo-Manage" in outcomes[release].pop("delete_a_bucket").error
     for program in outcomes[CANDIDATE]:
         earlier = [outcomes[release][program] for release in COMPARED]
         assert any(outcome.succeeded for outcome in earlier), earlier
