@@ -64,7 +64,8 @@ class Scene:
         headers = [(b"X-Dynamo-Context", context.encode())] if context else []
         request = request_bytes(method.encode(), f"/v1/{path}".encode(), headers, body)
         with self.cluster:
-            return self.cluster.send_request("", request, (*range(200, 301), 404))
+            siblings = (409,) if method == "GET" else ()
+            return self.cluster.send_request("", request, (*range(200, 300), 404, *siblings))
 
     def call(self, method: str, path: str, body: Any = None) -> Any:
         response = self.send(method, path, b"" if body is None else json.dumps(body).encode())

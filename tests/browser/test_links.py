@@ -7,6 +7,7 @@ import pytest
 import pytest_twisted
 import urllib3
 
+from dynamo.text.manage_header import manage_headers
 from tests.support.processes import Cluster, free_ports
 from tests.support.signing import Signer
 
@@ -27,6 +28,7 @@ class Store:
 
     def ask(self, method, path, content_type="application/json", **options):
         headers = {"Authorization": f"Bearer {KEY_ID}.{SECRET}", "Content-Type": content_type}
+        headers |= manage_headers(method, f"/v1/{path}")
         url = f"{self.url}/v1/{path}"
         response = urllib3.request(method, url, headers=headers, timeout=60, **options)
         assert response.status == 200, response.data
