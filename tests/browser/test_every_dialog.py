@@ -354,7 +354,7 @@ def test_a_site_is_edited_alone_and_spelled_as_browsers_do(scene: Scene) -> None
 )
 def test_a_refused_save_changes_nothing(scene: Scene, label: str, fields: dict) -> None:
     before = scene.read_state("plain")
-    assert before["file"][0] == 300
+    assert before["file"][0] == 409
     scene.visit("settings/plain")
     scene.press(label)
     scene.fill(**fields)
