@@ -40,7 +40,7 @@ def test_members_that_were_cached_without_the_check_do_not_skip_it(store: Script
     assert "runs release 0.12.0" in run_command("ls", url=store.url).stderr
 
 
-def test_an_unknown_route_is_an_error_that_names_the_oldest_release(store: ScriptedNode) -> None:
+def test_an_unknown_route_is_an_error_that_advises_an_upgrade(store: ScriptedNode) -> None:
     store.prepare("GET /v1/redundancy", problem(404, "no_such_route", "Nothing is served here."))
     result = run_command("wait", "--timeout", "1", url=store.url)
-    assert (result.exit_code, f"release {OLDEST_RELEASE} or later" in result.stderr) == (1, True)
+    assert (result.exit_code, "older release than this program" in result.stderr) == (1, True)
