@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_WARNING
+from dynamo.client.failure import EXIT_CRITICAL, EXIT_TEMPFAIL, EXIT_WARNING
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.sim.clients import requests
@@ -139,7 +139,7 @@ def test_a_removal_that_waits_for_a_second_dead_node_says_how_to_go_on() -> None
 def test_an_earlier_backup_restores_the_files_that_lost_all_replicas(
     n, tmp_path, monkeypatch
 ) -> None:
-    """The cluster is healthy without them, so the next backup lacks them too."""
+    """The next backup lacks them too."""
     monkeypatch.setenv("DYNAMO_BACKUP_PASSPHRASE", "a passphrase that is long enough")
     cluster = CommandedCluster(3)
 
@@ -160,12 +160,14 @@ def test_an_earlier_backup_restores_the_files_that_lost_all_replicas(
     cluster.lose(*last_hosts(3, n))
     for host in last_hosts(3, n):
         cluster.rebuild(host)
-    require("wait --timeout 120")
+    assert cluster.dynamo("wait --timeout 120").exit_code == EXIT_CRITICAL, cluster.transcript
     require(f"backup make {tmp_path}")
     require(f"backup restore {tmp_path}")
     assert list_statuses() == {200, 404}
     require(f"backup restore {tmp_path} --as-of {before_loss:%Y-%m-%dT%H:%M:%SZ}")
     assert list_statuses() == {200}
+    require("ring accept-loss")
+    require("wait --timeout 120")
 
 
 def store_coded_file(cluster: CommandedCluster) -> bytes:
@@ -196,9 +198,10 @@ def test_an_erasure_coded_file_that_is_lost_blocks_no_removal() -> None:
     for _ in ("replace", "remove"):
         run_advice(cluster, PRINTED_COMMAND.findall(cluster.dynamo("doctor").stdout)[0])
     cluster.dynamo("wait --timeout 60")
-    scrub, *_, delete = PRINTED_COMMAND.findall(cluster.dynamo("doctor").stdout)
+    scrub, *_, delete, accept = PRINTED_COMMAND.findall(cluster.dynamo("doctor").stdout)
     (path,) = re.findall(r"^lost +(\S+)", cluster.dynamo(scrub).stdout, re.M)
     run_advice(cluster, delete.replace("b/FILE", path))
+    run_advice(cluster, accept)
     assert_healthy(cluster, survivors)
 
 
@@ -263,6 +266,8 @@ def test_each_refusal_comes_at_once_and_its_remedy_works() -> None:
     assert b"too_few_votes" in refusal.body
     assert "use --accept-loss" in cluster.dynamo("ring remove n4 n5 --yes").stderr
     run_advice(cluster, "ring remove n4 n5 --accept-loss")
+    assert "the recovery of n3 found no" in cluster.dynamo("wait --timeout 120").stderr
+    run_advice(cluster, "ring accept-loss")
     assert_healthy(cluster, survivors)
 
 
