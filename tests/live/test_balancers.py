@@ -17,7 +17,16 @@ from tests.live.test_cli import dynamo
 from tests.support.balancer_load import Load
 from tests.support.balancers import KEY_ID, KEY_SECRET, PROGRAMS, SECRET, BalancedCluster
 from tests.support.cluster import body_of
-from tests.support.processes import ASK_S, SMALL_RING, Client, Cluster, form, free_ports, until
+from tests.support.processes import (
+    ASK_S,
+    SMALL_RING,
+    Client,
+    Cluster,
+    form,
+    free_ports,
+    reactor,
+    until,
+)
 
 pytestmark = [pytest.mark.live, pytest.mark.long]
 
@@ -182,6 +191,7 @@ async def test_no_request_fails_while_the_nodes_restart_in_turn(tmp_path, progra
     """The next node gets its signal as soon as `/readyz` of the previous one is 200."""
     cluster = BalancedCluster(program, tmp_path, settings=PATIENT | SMALL_RING)
     load = Load(cluster, clients=4, body_bytes_max=200_000, has_downloads=False)
+    crashes = []
     try:
         await cluster.start()
         await cluster.steady()
@@ -190,12 +200,16 @@ async def test_no_request_fails_while_the_nodes_restart_in_turn(tmp_path, progra
             for node, number in zip(
                 cluster.nodes.values(), (SIGKILL, SIGKILL, SIGTERM), strict=True
             ):
+                sent = reactor.seconds()
                 node.send(number)
                 await node.ended()
+                if number == SIGKILL:
+                    crashes.append((sent, reactor.seconds()))
                 await load.wait_for(40)
                 node.start()
                 await cluster.ready(node.name)
-        assert [each for each in load.exchanges if each.failure] == []
+        failed = [each for each in load.exchanges if each.failure]
+        assert [each for each in failed if not each.was_streaming(program, crashes)] == []
         assert cluster.tracebacks() == ""
     finally:
         await cluster.close()

@@ -22,7 +22,7 @@ from pathlib import Path
 from twisted.internet.task import deferLater, react
 
 from dynamo.features.s3.commands.connect import BALANCERS
-from tests.support.balancer_load import Exchange, Load
+from tests.support.balancer_load import Load
 from tests.support.balancers import BalancedCluster, find_program
 from tests.support.processes import TWISTD, Process, reactor
 
@@ -30,7 +30,6 @@ FAULTS = ("kill", "freeze", "cut", "fill", "stop")
 HOSTS = {"n1": "192.0.2.1", "n2": "192.0.2.2", "n3": "192.0.2.3"}
 BALANCER_HOST = "192.0.2.100"
 SLOWEST_S = 20.0
-HAPROXY_BUFFER_BYTES = 64 << 10
 
 
 def run(command: str) -> None:
@@ -100,15 +99,6 @@ def inject(fault: str, node: Process) -> Iterator[None]:
         node.start()
 
 
-def was_streaming(program: str, exchange: Exchange, outages: list[float]) -> bool:
-    """Return True if the exchange failed with a streamed body that began before an outage."""
-    is_upload = program == "haproxy" and exchange.sent_bytes > HAPROXY_BUFFER_BYTES
-    is_download = exchange.line.startswith("GET") and exchange.status == 0
-    return (is_download or (is_upload and exchange.status in (0, 408, 502, 504))) and any(
-        0 <= outage - exchange.began <= exchange.seconds for outage in outages
-    )
-
-
 async def measure(cluster: BalancedCluster, arguments: argparse.Namespace) -> bool:
     """Run the faults in turn, print the result, and return True if it is acceptable."""
     program = cluster.balancer.program
@@ -122,12 +112,12 @@ async def measure(cluster: BalancedCluster, arguments: argparse.Namespace) -> bo
             with inject(fault, node):
                 print(f"{program}: {fault} {node.name} at {reactor.seconds():.1f}", flush=True)
                 if fault not in ("fill", "stop"):
-                    outages.append(reactor.seconds())
+                    outages.append((reactor.seconds(), reactor.seconds()))
                 duration = deferLater(reactor, arguments.seconds)
                 await load.wait_for(arguments.requests // len(faults), 600)
                 await duration
             await cluster.together()
-    counted = [each for each in load.exchanges if not was_streaming(program, each, outages)]
+    counted = [each for each in load.exchanges if not each.was_streaming(program, outages)]
     failed = [each for each in counted if each.failure or each.seconds > SLOWEST_S]
     summary = (
         f"{program}: {len(failed)} of {len(load.exchanges)} requests failed or took over "

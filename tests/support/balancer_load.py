@@ -1,7 +1,7 @@
 """Clients that use the forms and `/v1` through a balancer, and never retry."""
 
 import hashlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 from random import Random
 
@@ -14,6 +14,7 @@ from tests.support.processes import POLL_S, Answer, NoAnswer, form, gather, reac
 BUCKET = "load"
 SHARED_FILES = 8
 WAIT_S = 120.0
+HAPROXY_BUFFER_BYTES = 65536
 ROUND_S = 0.6
 """Minimum duration of a client's seven requests. It bounds the data that a fast machine writes."""
 
@@ -30,6 +31,18 @@ class Exchange:
     """0 if no complete response arrived."""
 
     failure: str = ""
+
+    def was_streaming(self, program: str, outages: Iterable[tuple[float, float]]) -> bool:
+        """Return True if it failed with a body that streamed when a node crashed or froze.
+
+        No balancer can resend that. An outage is the period within which the node failed.
+        """
+        is_upload = program == "haproxy" and self.sent_bytes > HAPROXY_BUFFER_BYTES
+        is_download = self.line.startswith("GET") and self.status == 0
+        return (is_download or (is_upload and self.status in (0, 408, 502, 504))) and any(
+            self.began <= latest and earliest <= self.began + self.seconds
+            for earliest, latest in outages
+        )
 
 
 @attrs.define
