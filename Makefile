@@ -157,7 +157,7 @@ fuzz: $(STAMP) ## fuzz with mutated requests of real clients for ten minutes (AR
 	@$(BIN)/python -m tests.fuzz $(ARGS)
 
 sim: $(STAMP) ## simulate clusters under fault injection (SEEDS=200, START=1)
-	@$(BIN)/python -m dynamo.sim --seeds $(SEEDS) --start $(START)
+	@$(BIN)/python -m sim --seeds $(SEEDS) --start $(START)
 
 lowest: $(STAMP) ## all tests with the lowest version of every dependency that setup.py allows
 	@rm -rf $(LOWEST)
@@ -227,7 +227,7 @@ constraints: $(MUTATIONS_STAMP) $(DOCS_STAMP) ## write the versions of all packa
 clean: ## remove the environment, caches and the demo's data
 	rm -rf $(VENV) $(LOWEST) $(CLIENTS) $(DEPLOY_TOOLS) $(RECIPES) .venv-bench .venv-tools build dist *.egg-info data/n[1-9]* conf/*.store twisted/plugins/dropin.cache
 	rm -rf .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache _trial_temp
-	find dynamo tests -type d -name __pycache__ -prune -exec rm -rf {} +
+	find dynamo sim tests -type d -name __pycache__ -prune -exec rm -rf {} +
 
 # The environment is rebuilt when its requirements change. The stamp comes last, so a broken
 # installation is tried again. `editable_mode=compat` lets twistd find twisted/plugins.

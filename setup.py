@@ -5,9 +5,6 @@ from runpy import run_path
 
 from setuptools import find_packages, setup
 
-SIM = ["tqdm>=4.66"]
-"""What `python -m dynamo.sim` shows a bar with; it runs without."""
-
 IMAGE = ["dumb-init>=1.2.5,<2; sys_platform == 'linux' and platform_machine in 'x86_64 aarch64'"]
 """Process 1 of the container image."""
 
@@ -61,13 +58,13 @@ setup(
         "awscrt>=0.31.2,<1",
     ],
     extras_require={
-        "sim": SIM,
         "image": IMAGE,
         "docs": ["sphinx>=9.0", "myst-parser>=5.0", "furo>=2025.12.19"],
         # `make mutations` imports the table of operators, which may move in any version.
         "mutations": ["mutmut>=3.10,<3.11", "libcst>=1.8"],
         "dev": [
-            *SIM,
+            # The simulator's progress bar.
+            "tqdm>=4.66",
             # `make constraints` pins only what is installed.
             *IMAGE,
             "pytest>=8.3",

@@ -8,7 +8,7 @@ import argparse
 from functools import partial
 
 from bench.harness.report import add_quick
-from dynamo.sim import node_logs
+from sim import node_logs
 from tests.support.distant_sites import KIB, MIB, DistantSites
 
 

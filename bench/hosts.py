@@ -13,8 +13,8 @@ from collections import Counter
 from bench.harness.report import add_quick
 from bench.many import share_rings
 from dynamo.kernel.hosts import host_of, hosts_of, members_by_host
-from dynamo.sim.node_logs import silence_logs
-from dynamo.sim.shell import Cluster, RequestFailed
+from sim.node_logs import silence_logs
+from sim.shell import Cluster, RequestFailed
 from tests.support.swim_network import SwimNetwork
 
 CALM_S, REST_S = 60.0, 1080.0

@@ -48,15 +48,15 @@ from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.ops.problems.examiner import not_ready_reason
-from dynamo.sim.clients import requests
-from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
-from dynamo.sim.node_logs import silence_logs
-from dynamo.sim.world.disk import DriveSnapshot
-from dynamo.sim.world.memory_engine import MemoryEngine
-from dynamo.sim.world.message_text import CLUSTER
-from dynamo.sim.world.reactor import Reactor, current_machine
-from dynamo.sim.world.udp import DatagramPort
-from dynamo.sim.world.world import API_PORT, World
+from sim.clients import requests
+from sim.clients.http_client import HttpClient, Response, request_bytes
+from sim.node_logs import silence_logs
+from sim.world.disk import DriveSnapshot
+from sim.world.memory_engine import MemoryEngine
+from sim.world.message_text import CLUSTER
+from sim.world.reactor import Reactor, current_machine
+from sim.world.udp import DatagramPort
+from sim.world.world import API_PORT, World
 
 OBJECTS = 20
 SEEDS = 3

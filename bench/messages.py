@@ -6,7 +6,7 @@ through S3, and the requests go to each node in turn. A message includes its rep
 
 from bench.harness.report import add_quick, format_table, make_parser, publish
 from dynamo.kernel.coordinator.requests import STRICT
-from dynamo.sim import node_logs
+from sim import node_logs
 from tests.support.cluster import TestCluster
 
 REQUESTS = 120

@@ -7,8 +7,8 @@ import pytest
 from bench.crowds import format_job, parse_job
 from bench.harness.balancer import REST_PORT, S3_PORT, localize
 from bench.harness.fixed_rate import BROKEN, TIMED_OUT, Result, count_failures, goodput, recovery_s
-from dynamo.features.s3.commands.balancers.upstreams import CA_FILE, Upstream, Upstreams
-from dynamo.features.s3.commands.connect import BALANCERS
+from dynamo.cli.balancers.upstreams import CA_FILE, Upstream, Upstreams
+from dynamo.cli.commands.connect import BALANCERS
 from tools.release.benchmarks import NO_FIGURE, parse_table
 
 

@@ -26,9 +26,9 @@ def imported() -> set[str]:
         for node in ast.walk(tree_of(path)):
             if isinstance(node, ast.Import):
                 found |= {alias.name.partition(".")[0] for alias in node.names}
-            elif isinstance(node, ast.ImportFrom):
+            elif isinstance(node, ast.ImportFrom) and not node.level:
                 found.add((node.module or "").partition(".")[0])
-    return found - set(sys.stdlib_module_names) - {"dynamo", "__future__"}
+    return found - set(sys.stdlib_module_names) - {"dynamo", "sim"}
 
 
 def _plain(name: str) -> str:

@@ -53,7 +53,11 @@ def test_paths_in_backquotes_exist(page: str) -> None:
 
 @cache
 def file_names() -> set[str]:
-    return {path.name for top in ("dynamo", "tests", "bench") for path in (ROOT / top).rglob("*.*")}
+    return {
+        path.name
+        for top in ("dynamo", "sim", "tests", "bench")
+        for path in (ROOT / top).rglob("*.*")
+    }
 
 
 @pytest.mark.parametrize("page", sorted(set(PAGES) - {"CHANGELOG.md"}))

@@ -154,7 +154,7 @@ def test_census_counts_running_children_and_prints_a_failure_at_once(tmp_path: P
     ("files", "tests"),
     [
         (["dynamo/features/rebuild/rules/decision.py"], ["tests/features/rebuild"]),
-        (["dynamo/sim/run.py", "tests/sim/test_seeds.py"], ["tests/sim"]),
+        (["sim/run.py", "tests/sim/test_seeds.py"], ["tests/sim"]),
         (["tests/live/test_cli.py", "tests/live/test_deleted.py"], ["tests/live/test_cli.py"]),
         (["tests/support/cluster.py", "README.md"], ["tests"]),
     ],

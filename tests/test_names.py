@@ -30,7 +30,7 @@ def test_names_in_docstrings_exist() -> None:
     lost = []
     for path in MODULES:
         for name, text in docstrings(path):
-            dotted = re.findall(r"`(dynamo(?:\.\w+)+)`", text)
+            dotted = re.findall(r"`((?:dynamo|sim)(?:\.\w+)+)`", text)
             files = re.findall(r"\b((?:docs|conf|tests|bench)/[\w/.-]+\.\w+)", text)
             lost += [(name_of(path), name, each) for each in dotted if not exists(each)]
             lost += [(name_of(path), name, file) for file in files if not (ROOT / file).exists()]

@@ -5,7 +5,7 @@ import re
 import pytest
 import yaml
 
-from dynamo.features.apply.rules.declaration import parse_declaration
+from dynamo.cli.apply.rules.declaration import parse_declaration
 from tests.recipes.page import EXAMPLES, HEADINGS, PAGE, read_blocks
 from tests.support.launcher import ROOT
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from dynamo import timeouts
+from dynamo.cli.balancers import haproxy
 from dynamo.client import balanced_client, node_client, pipe_body, queue_wait, transport
-from dynamo.features.s3.commands.balancers import haproxy
 from dynamo.http.admission_limit import STARVED_LIMIT_MIN
 from dynamo.http.client_progress import BYTES_PER_S_MIN, SENDER_PAUSE_S
 from dynamo.kernel.peers import peer_agent

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from bench.harness.clusters import scratch_folder
 from bench.harness.nodes import ADMIN_TOKEN, CERTIFICATE, Process, free_port
-from dynamo.features.s3.commands.balancers.upstreams import CA_FILE
+from dynamo.cli.balancers.upstreams import CA_FILE
 
 PRINTED = {"haproxy": "HAProxy", "nginx": "nginx"}
 """The balancers' names in text, by their programs."""

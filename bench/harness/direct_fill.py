@@ -27,7 +27,7 @@ from dynamo.kernel.repair.packing import PagePacker
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.records.record_rows import decode_stored
 from dynamo.kernel.storage.records.row_keys import BASE_BYTES
-from dynamo.sim.world.history import etag_of
+from sim.world.history import etag_of
 from tests.support.disk import build_records, now
 from tests.support.memory_chunks import MemoryChunks
 

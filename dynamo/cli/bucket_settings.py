@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from dynamo.features.lifecycle.retention import list_earlier_expiries
+from dynamo.cli.version_retention import list_earlier_expiries
 from dynamo.text.bucket_kinds import S3_PROPERTIES
 from dynamo.text.json_text import format_json
 from dynamo.text.phrases import format_count, render_size

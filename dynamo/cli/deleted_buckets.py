@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from dynamo.cli_support.terminal import print_table, print_text
+from dynamo.cli.support.terminal import print_table, print_text
 from dynamo.client.node_client import NodeClient
 from dynamo.text.phrases import render_local_time, render_number, render_size
 

@@ -10,15 +10,15 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from dynamo.cli.diagnosis import describe_tolerance, merge_outage_problems
+from dynamo.cli.disks.status_table import list_disks
+from dynamo.cli.erasure_coding import describe_pending_fragments, fetch_codes
+from dynamo.cli.support.roster import describe_absence, is_in_ring, is_rejected
+from dynamo.cli.support.session import Session
 from dynamo.cli.verdict import fetch_readiness, fetch_verdict
-from dynamo.cli_support.roster import describe_absence, is_in_ring, is_rejected
-from dynamo.cli_support.session import Session
 from dynamo.client.failure import EXIT_CRITICAL, EXIT_DENIED, EXIT_WARNING, Failure
 from dynamo.client.network_errors import Unreachable
 from dynamo.client.node_client import NodeAnswer, NodeClient
 from dynamo.client.node_release import UnsupportedRelease
-from dynamo.features.disks.status_table import list_disks
-from dynamo.features.erasure_coding.cli_output import describe_pending_fragments, fetch_codes
 from dynamo.text.phrases import (
     escape_control_chars,
     format_count,

@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 from http.client import HTTPException, HTTPSConnection
 from typing import TYPE_CHECKING, NamedTuple
 
-from dynamo.cli_support.session import Session
+from dynamo.cli.support.session import Session
 from dynamo.runtime.paths import exists
 from dynamo.runtime.systemd_service import add_service_variables
 from dynamo.text.phrases import escape_control_chars, render_duration, render_names, render_size

@@ -6,8 +6,8 @@ A key may be refused one of the two, and a file may be damaged. Neither makes a 
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from dynamo.cli_support.path_arguments import Probe, find_file, not_found_error
-from dynamo.cli_support.session import warn
+from dynamo.cli.support.path_arguments import Probe, find_file, not_found_error
+from dynamo.cli.support.session import warn
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import SIBLING_STATUSES, NodeClient
 from dynamo.client.paths import StoredPath

@@ -8,7 +8,7 @@ import click
 
 from dynamo import __version__
 from dynamo.cli.summaries import SUMMARIES
-from dynamo.cli_support.command_aliases import resolve_synonym, unknown_command_message
+from dynamo.cli.support.command_aliases import resolve_synonym, unknown_command_message
 from dynamo.client.failure import Failure
 
 SECTIONS = {
@@ -24,43 +24,14 @@ SECTIONS = {
     "Maintenance": ("ring", "disk", "rebuild", "scrub", "orphans", "wait"),
     "Shell": ("completion",),
 }
-"""The subcommands by help section. By default, `ls` is `dynamo.cli.commands.ls.command`."""
+"""The subcommands by help section. `ls` is `dynamo.cli.commands.ls.command`."""
 
 SETUP = ("init", "start", "invite", "expand", "unit", "demo")
-MODULES = {
-    **{name: f"dynamo.cli.setup.{name}" for name in SETUP},
-    "apply": "dynamo.features.apply.command",
-    "aside": "dynamo.features.aside.command",
-    "audit": "dynamo.features.audit.command",
-    "backup": "dynamo.features.backup.commands.backup",
-    "connect": "dynamo.features.s3.commands.connect",
-    "disk": "dynamo.features.disks.command",
-    "issuer": "dynamo.features.identity.commands.issuer",
-    "key": "dynamo.features.access.commands.key",
-    "legal-hold": "dynamo.features.object_lock.commands.legal_hold",
-    "link": "dynamo.features.access.commands.link",
-    "merge": "dynamo.features.merge_conflicts.merge_command",
-    "migrate": "dynamo.features.migration.command",
-    "mirror": "dynamo.features.mirrors.commands.mirror",
-    "orphans": "dynamo.features.erasure_coding.command",
-    "rebuild": "dynamo.features.rebuild.command",
-    "remote": "dynamo.features.mirrors.commands.remote",
-    "restore": "dynamo.features.restore.command",
-    "retention": "dynamo.features.object_lock.commands.retention",
-    "scrub": "dynamo.features.scrub.command",
-    "secret": "dynamo.features.secret_rotation.command",
-    "snapshot": "dynamo.features.snapshots.command",
-    "token": "dynamo.features.access.commands.token",
-    "top": "dynamo.features.usage.command",
-    "trace": "dynamo.features.trace.command",
-    "versions": "dynamo.features.versioning.command",
-    "webhook": "dynamo.features.webhooks.command",
-}
-"""The modules of the subcommands that are not in `dynamo.cli.commands`."""
+"""The subcommands that are in `dynamo.cli.setup` instead."""
 
 EXTENSIONS = {
     "bucket": "dynamo.cli.commands.bucket_protection",
-    "key": "dynamo.features.identity.commands.trust",
+    "key": "dynamo.cli.keys.trust",
     "ring": "dynamo.cli.commands.ring_replace",
 }
 """The modules whose `SUBCOMMANDS` join the group of another module."""
@@ -100,9 +71,8 @@ class LazyGroup(MainCommand, click.Group):
         name = resolve_synonym(name, self.list_commands(ctx))
         if name not in self.list_commands(ctx):
             return None
-        subcommand: click.Command = import_module(
-            MODULES.get(name, f"dynamo.cli.commands.{name}")
-        ).command
+        package = "dynamo.cli.setup" if name in SETUP else "dynamo.cli.commands"
+        subcommand: click.Command = import_module(f"{package}.{name.replace('-', '_')}").command
         if name in EXTENSIONS and isinstance(subcommand, click.Group):
             for extension in import_module(EXTENSIONS[name]).SUBCOMMANDS:
                 subcommand.add_command(extension)
@@ -149,7 +119,7 @@ def root(ctx: click.Context, node: str | None) -> None:
     by --node, DYNAMO_NODE or `dynamo login`, or else to the local node. If that node is down, it
     fails over to another member.
     """
-    from dynamo.cli_support.session import Session  # Help and --version start without it.
+    from dynamo.cli.support.session import Session  # Help and --version start without it.
 
     if os.environ.get("NO_COLOR"):
         ctx.color = False

@@ -5,9 +5,9 @@ from functools import partial
 
 from dynamo import __version__
 from dynamo.cli.host_checks import CheckResult
+from dynamo.cli.support.session import Session
+from dynamo.cli.support.threads import run_calls
 from dynamo.cli.verdict import MEMBER_TIMEOUT_S
-from dynamo.cli_support.session import Session
-from dynamo.cli_support.threads import run_calls
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.text.phrases import render_names

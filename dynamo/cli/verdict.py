@@ -8,9 +8,9 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
-from dynamo.cli_support.roster import is_in_ring
-from dynamo.cli_support.session import Session
-from dynamo.cli_support.threads import run_calls
+from dynamo.cli.support.roster import is_in_ring
+from dynamo.cli.support.session import Session
+from dynamo.cli.support.threads import run_calls
 from dynamo.client.failure import Failure
 from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import NodeAnswer, NodeClient

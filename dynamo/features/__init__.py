@@ -1,8 +1,8 @@
-"""Everything beyond the Dynamo paper, one package per feature.
+"""All that a node runs beyond the kernel, one package per feature. Commands are in `dynamo.cli`.
 
-A feature may have I/O-free logic (`rules`), a service, inter-node messages, routes and CLI
-commands. `dynamo.node` plugs it into the kernel's extension points
-(docs/internals/architecture.md). Each package's docstring has an overview of its modules.
+A feature may have I/O-free logic (`rules`), a service, inter-node messages and routes.
+`dynamo.node` plugs it into the kernel's extension points (docs/internals/architecture.md). Each
+package's docstring has an overview of its modules.
 
 Interfaces for clients:
 

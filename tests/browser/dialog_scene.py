@@ -7,8 +7,8 @@ from typing import Any
 
 import attrs
 
-from dynamo.sim.clients.http_client import Response, request_bytes
-from dynamo.sim.world.reactor import Reactor
+from sim.clients.http_client import Response, request_bytes
+from sim.world.reactor import Reactor
 from tests.live.test_console_keys import log_in
 from tests.support.balancers import TOKEN
 from tests.support.browser import Browser

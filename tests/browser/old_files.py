@@ -5,8 +5,8 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from dynamo.sim.clients.http_client import request_bytes
 from dynamo.text.quantities import DAY_S
+from sim.clients.http_client import request_bytes
 from tests.support.browser import Page
 from tests.support.served_cluster import ServedCluster
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.sim.clients import requests
+from sim.clients import requests
 from tests.browser.conftest import Open
 from tests.features.erasure_coding.cluster import content
 from tests.support.scripted_node import run_command

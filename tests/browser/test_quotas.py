@@ -1,7 +1,7 @@
 """The console names a bucket that is near its quota."""
 
-from dynamo.sim.clients import requests
-from dynamo.sim.clients.http_client import request_bytes
+from sim.clients import requests
+from sim.clients.http_client import request_bytes
 from tests.browser.conftest import Open
 from tests.support.served_cluster import ServedCluster
 

@@ -1,6 +1,6 @@
 """The Usage page of the console."""
 
-from dynamo.sim.clients.requests import object_request
+from sim.clients.requests import object_request
 from tests.browser.conftest import Open
 from tests.browser.test_pages import CONTRAST, nameless, no_markup, node_with
 

@@ -15,7 +15,7 @@ def test_discarding_siblings_asks_on_a_terminal(
 ) -> None:
     terminal = SimpleNamespace(isatty=lambda: True)
     monkeypatch.setattr(
-        "dynamo.cli_support.session.sys", SimpleNamespace(stdin=terminal, stderr=terminal)
+        "dynamo.cli.support.session.sys", SimpleNamespace(stdin=terminal, stderr=terminal)
     )
     assert "Continue?" in run_command(*LATEST, url=store.url, input=typed).stderr
     assert len(store.requests("PATCH")) == changes

@@ -10,11 +10,11 @@ import pytest
 from click.testing import Result
 
 from dynamo.cli.root import root
-from dynamo.cli_support.session import Session
+from dynamo.cli.support.session import Session
 from dynamo.client.failure import EXIT_DENIED, EXIT_TEMPFAIL
 from dynamo.client.login import Login
 from dynamo.client.node_client import Timing
-from dynamo.sim.world.reactor import Reactor
+from sim.world.reactor import Reactor
 from tests.support.cluster import API_PORT
 from tests.support.fake_providers import OtherStore, Refusal
 from tests.support.s3 import ADMIN, LOOPBACK

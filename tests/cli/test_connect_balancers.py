@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from dynamo.cli.balancers import haproxy
+from dynamo.cli.balancers.discovery import UNKNOWN_NAME, find_upstreams
+from dynamo.cli.balancers.upstreams import Upstream, Upstreams
+from dynamo.cli.commands import connect
 from dynamo.config.client_certificates import issue_server_certificate
-from dynamo.features.s3.commands import connect
-from dynamo.features.s3.commands.balancers import haproxy
-from dynamo.features.s3.commands.balancers.discovery import UNKNOWN_NAME, find_upstreams
-from dynamo.features.s3.commands.balancers.upstreams import Upstream, Upstreams
 from tests.support.scripted_node import member, run_command
 
 CONF = Path(__file__).parents[2] / "conf"

@@ -34,7 +34,7 @@ def conflict(store: ScriptedNode) -> str:
     ],
 )
 def test_a_command_asks_before_it_discards_siblings(store: ScriptedNode, line: str) -> None:
-    with patch("dynamo.cli_support.session.sys"):  # Its streams claim to be terminals.
+    with patch("dynamo.cli.support.session.sys"):  # Its streams claim to be terminals.
         refused = run_command(*line.split(), url=store.url, input="n\n")
     assert (refused.exit_code, "siblings" in refused.stderr) == (1, True)
     assert "(2 siblings)" in run_command("ls", "-r", "photos", url=store.url).stdout

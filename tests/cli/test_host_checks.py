@@ -191,7 +191,7 @@ def test_another_advertised_port_is_reported(store) -> None:
 @pytest.mark.parametrize("host", ["127.0.0.1", "0.0.0.0"])
 def test_a_node_that_runs_at_another_address_need_not_be_started(store, monkeypatch, host) -> None:
     default_port, stopped_port, cluster_port = free_ports(3)
-    monkeypatch.setattr("dynamo.cli_support.session.DEFAULT_NODE", f"127.0.0.1:{default_port}")
+    monkeypatch.setattr("dynamo.cli.support.session.DEFAULT_NODE", f"127.0.0.1:{default_port}")
     running_port = store.url.rpartition(":")[2]
     outputs = []
     for address in (f"{host}:{running_port}", f"127.0.0.1:{stopped_port}"):

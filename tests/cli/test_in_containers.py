@@ -7,7 +7,7 @@ import pytest
 from dynamo.cli.rollout.apply import apply_file
 from dynamo.cli.rollout.rules import NodeStatus
 from dynamo.cli.rollout.waiting import Waiter
-from dynamo.cli_support import session
+from dynamo.cli.support import session
 from dynamo.client.failure import Failure
 from dynamo.client.login import Login
 from tests.support.scripted_node import FakeTime, Reply, run_command

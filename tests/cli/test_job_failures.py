@@ -9,8 +9,8 @@ import pytest
 
 from dynamo.cli.copying import report, spool
 from dynamo.cli.removal import files as removal
-from dynamo.cli_support import local_target
-from dynamo.cli_support.local_target import DownloadDirectory
+from dynamo.cli.support import local_target
+from dynamo.cli.support.local_target import DownloadDirectory
 from dynamo.client.failure import Failure
 from dynamo.features.file_operations.moves import Move
 from tests.cli.test_folder_jobs import (

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from dynamo.features.access.commands.minio_export import list_keys
+from dynamo.cli.keys.minio_export import list_keys
 from tests.features.access.policies import allow, deny, document, write_export
 from tests.support.scripted_node import ScriptedNode, run_command
 

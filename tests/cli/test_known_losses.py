@@ -1,10 +1,10 @@
 """No command reports success while a loss of all replicas waits to be accepted."""
 
-from dynamo.cli_support.session import Session
+from dynamo.cli.support.session import Session
 from dynamo.client.failure import EXIT_CRITICAL
 from dynamo.client.login import Login
 from dynamo.client.node_client import Timing
-from dynamo.sim.clients.http_client import request_bytes
+from sim.clients.http_client import request_bytes
 from tests.support.machine_fleet import MachineFleet
 from tests.support.s3_commands import run_command, stream_response
 

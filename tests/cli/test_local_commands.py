@@ -12,7 +12,7 @@ from tests.support.scripted_node import ScriptedNode, problem, run_command
 
 PATIENT = """
 from dynamo.cli import main
-from dynamo.cli_support import completion
+from dynamo.cli.support import completion
 completion.READ_TIMEOUT_S = 60
 main()
 """

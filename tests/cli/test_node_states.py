@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from dynamo.kernel.storage.records import purge_journal
-from dynamo.sim.clients.http_client import request_bytes
+from sim.clients.http_client import request_bytes
 from tests.support.operated_fleet import OperatedFleet, make_paths
 
 pytestmark = pytest.mark.long
@@ -223,8 +223,8 @@ def build_cluster(state):
 
 def run(cluster, line, at="n1"):
     with (
-        patch("dynamo.features.scrub.command.MEMBER_CONCURRENCY", 1),
-        patch("dynamo.features.s3.commands.balancers.discovery._fetch_certificate", lambda _: ""),
+        patch("dynamo.cli.commands.scrub.MEMBER_CONCURRENCY", 1),
+        patch("dynamo.cli.balancers.discovery._fetch_certificate", lambda _: ""),
     ):
         result = cluster.dynamo(line, at)
     return result.exit_code, " ".join(result.output.partition("Rollback:")[0].split())

@@ -10,7 +10,7 @@ from dynamo.cli.copying.options import JobOptions
 from dynamo.cli.copying.sources import Sources, find_cover
 from dynamo.cli.path_lookup import StoredFile
 from dynamo.cli.removal.files import Removal
-from dynamo.cli_support.path_arguments import not_found_error, parse_path
+from dynamo.cli.support.path_arguments import not_found_error, parse_path
 from dynamo.client.failure import EXIT_DENIED, Failure
 
 NAMES = ["both", "both/x", "in/a", "in/b.log", "in/sub/c", "top"]

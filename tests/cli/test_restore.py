@@ -5,7 +5,7 @@ from datetime import datetime
 
 import pytest
 
-from dynamo.features.restore.command import to_rfc3339
+from dynamo.cli.commands.restore import to_rfc3339
 
 
 @pytest.mark.parametrize(

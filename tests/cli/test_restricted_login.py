@@ -4,8 +4,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from dynamo.cli_support import balancer_address
-from dynamo.cli_support.session import Session
+from dynamo.cli.support import balancer_address
+from dynamo.cli.support.session import Session
 from dynamo.client.login import read_login
 from tests.support.processes import free_ports
 from tests.support.scripted_node import Reply, ScriptedNode, problem, run_command, scripted_node

@@ -9,10 +9,10 @@ import msgspec
 import pytest
 from click.testing import Result
 
+from dynamo.cli.keys.key_import import import_key
+from dynamo.cli.keys.minio_export import make_root_key
 from dynamo.client.node_client import NodeClient
 from dynamo.client.node_list import NodeList
-from dynamo.features.access.commands.key_import import import_key
-from dynamo.features.access.commands.minio_export import make_root_key
 from dynamo.features.access.rules.entries import KeyPolicy, ServiceAccount, StoredKey
 from dynamo.features.access.rules.identity_policy import evaluate_key_policy
 from dynamo.features.access.rules.statements import PolicyRequest
@@ -100,7 +100,7 @@ def test_a_terminal_is_asked_about_the_accounts(
     store: ScriptedNode, export: Any, monkeypatch, options, answers, remaining
 ) -> None:
     terminal = SimpleNamespace(isatty=lambda: True)
-    monkeypatch.setattr("dynamo.cli_support.session.sys", SimpleNamespace(stdin=terminal))
+    monkeypatch.setattr("dynamo.cli.support.session.sys", SimpleNamespace(stdin=terminal))
     result = key(store, "rm", "ann", *options, input=answers)
     assert (NAMES in result.stderr) == ("ann" not in remaining)
     assert stored(store).keys() == {"bob", "other", *remaining}

@@ -7,7 +7,7 @@ import pytest
 
 from dynamo.cli.health import Diagnosis
 from dynamo.cli.rollout.nodes import Nodes
-from dynamo.cli_support.session import Session
+from dynamo.cli.support.session import Session
 from dynamo.client.login import Login, store_login
 from dynamo.client.node_client import Timing
 from dynamo.config.client_certificates import derive_client_ca_pems

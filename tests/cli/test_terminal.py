@@ -16,7 +16,7 @@ import attrs
 import click
 import pytest
 
-from dynamo.cli_support.terminal import ProgressBar
+from dynamo.cli.support.terminal import ProgressBar
 from tests.support.fork_server import install_signal_handlers
 from tests.support.interrupts import interrupted_at
 from tests.support.scripted_node import FakeTime, ScriptedNode, file_reply, member

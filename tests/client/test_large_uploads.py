@@ -11,7 +11,7 @@ from random import Random
 import pytest
 from blake3 import blake3
 
-from dynamo.cli_support.session import Session
+from dynamo.cli.support.session import Session
 from dynamo.client import Client, ConditionFailed, Failure, multipart, upload
 from dynamo.client.node_client import BLOCK_BYTES
 from dynamo.client.paths import StoredPath

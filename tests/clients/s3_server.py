@@ -13,9 +13,9 @@ import pytest
 import pytest_twisted
 from twisted.internet.defer import Deferred
 
-from dynamo.features.s3.commands.balancers.upstreams import Upstream, Upstreams
+from dynamo.cli.balancers.upstreams import Upstream, Upstreams
+from dynamo.cli.commands.connect import BALANCERS
 from dynamo.features.s3.commands.client_settings import render_settings
-from dynamo.features.s3.commands.connect import BALANCERS
 from tests.support.balancers import Balancer
 from tests.support.processes import Cluster, free_ports
 

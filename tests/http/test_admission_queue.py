@@ -12,7 +12,7 @@ from dynamo.http.overload import OVERLOAD_S, AbandonmentMeter
 from dynamo.http.request_body import BufferedBody
 from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.site import ApiRoutes, site
-from dynamo.sim.world.schedule import VirtualTimeScheduler
+from sim.world.schedule import VirtualTimeScheduler
 from tests.support.http import Client, request_bytes
 
 CAPACITY = 50

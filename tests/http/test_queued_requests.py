@@ -20,8 +20,8 @@ from dynamo.http.client_ports import ClientPorts
 from dynamo.http.errors import HttpResponse
 from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.site import ApiRoutes, site
-from dynamo.sim.world.schedule import VirtualTimeScheduler
 from dynamo.timeouts import IDLE_S, PROXIED_READER_S, SHORT_QUEUE_S, SILENCE_S
+from sim.world.schedule import VirtualTimeScheduler
 from tests.support.http import Client, read_responses, request_bytes
 
 SOCKET_TIMEOUT_S = 60

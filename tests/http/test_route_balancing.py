@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from dynamo.features.s3.commands.balancers.upstreams import Upstream, Upstreams
-from dynamo.features.s3.commands.connect import BALANCERS
+from dynamo.cli.balancers.upstreams import Upstream, Upstreams
+from dynamo.cli.commands.connect import BALANCERS
 from dynamo.http.route_description import READ_ONLY, describe, description_of
 from tests.support.routes import find_apis
 

@@ -11,13 +11,18 @@ from dynamo.kernel.membership.journal_replay import (
 )
 from dynamo.kernel.model.formats.entries import ADMIN, FORMER_ADMIN
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
-from dynamo.kernel.model.merged_settings import Terms
+from dynamo.kernel.model.merging.merged_settings import Terms
+from dynamo.kernel.model.merging.store_meeting import Store, judge_meeting
+from dynamo.kernel.model.merging.table_merge import (
+    MERGE_PREFIX,
+    ClusterTable,
+    Merge,
+    plan_table_merge,
+)
 from dynamo.kernel.model.purge_evidence import JournalCoverage, JournalRound
-from dynamo.kernel.model.store_meeting import Store, judge_meeting
-from dynamo.kernel.model.table_merge import MERGE_PREFIX, ClusterTable, Merge, plan_table_merge
 from dynamo.kernel.storage.records import purge_journal
 from dynamo.kernel.wire.standing import Standing
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.kernel.handover.test_owners import is_released, make_member
 from tests.kernel.model.test_merge_conflicts import create, describe, edit
 from tests.kernel.model.test_store_meeting import (

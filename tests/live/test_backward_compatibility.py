@@ -54,10 +54,9 @@ def test_configuration_files_still_load(release: Release) -> None:
         assert str(load(path, host_name="host").listen.api) == given["listen"]["api"]
 
 
-@pytest.mark.parametrize("program", ["sim", "demo"])
-def test_the_simulator_and_the_demo_keep_their_flags(program: str) -> None:
+def test_the_demo_keeps_its_flags() -> None:
     def flags(folder: Path) -> set[str]:
-        source = (folder / "dynamo" / program / "__main__.py").read_text()
+        source = (folder / "dynamo/demo/__main__.py").read_text()
         source = re.sub(r".*help=argparse.SUPPRESS.*", "", source)  # No manual shows these.
         return set(re.findall(r'add_argument\(\s*"([\w-]+)"', source))
 

@@ -16,8 +16,8 @@ from threading import Event, Thread
 import pytest
 import pytest_twisted
 
-from dynamo.features.s3.commands.balancers.upstreams import Upstream, Upstreams
-from dynamo.features.s3.commands.connect import BALANCERS
+from dynamo.cli.balancers.upstreams import Upstream, Upstreams
+from dynamo.cli.commands.connect import BALANCERS
 from dynamo.http.forwarded import TrustedProxies
 from tests.support.balancers import Balancer
 from tests.support.processes import ASK_S, START_S, free_ports, until

@@ -10,8 +10,8 @@ from xml.etree import ElementTree
 import pytest
 import pytest_twisted
 
-from dynamo.features.s3.commands.balancers import haproxy
-from dynamo.features.s3.commands.balancers.upstreams import Upstream, Upstreams
+from dynamo.cli.balancers import haproxy
+from dynamo.cli.balancers.upstreams import Upstream, Upstreams
 from tests.support.balancers import Balancer
 from tests.support.processes import ASK_S, START_S, free_ports
 

@@ -9,10 +9,10 @@ from threading import Event, Semaphore, Thread
 import pytest
 import pytest_twisted
 
+from dynamo.cli.balancers.haproxy import UNQUEUED_PER_NODE
+from dynamo.cli.balancers.upstreams import Upstream, Upstreams
+from dynamo.cli.commands.connect import BALANCERS
 from dynamo.errors import Overloaded
-from dynamo.features.s3.commands.balancers.haproxy import UNQUEUED_PER_NODE
-from dynamo.features.s3.commands.balancers.upstreams import Upstream, Upstreams
-from dynamo.features.s3.commands.connect import BALANCERS
 from dynamo.features.s3.error_responses import describe_error
 from dynamo.http.errors import error_response
 from tests.support.balancers import PROGRAMS, Balancer

@@ -12,7 +12,7 @@ import pytest
 import pytest_twisted
 from twisted.internet.threads import deferToThread
 
-from dynamo.features.s3.commands.connect import BALANCERS
+from dynamo.cli.commands.connect import BALANCERS
 from tests.features.access.policies import allow, document
 from tests.support.balancers import KEY_ID, TOKEN, BalancedCluster
 from tests.support.fork_server import die_with_parent

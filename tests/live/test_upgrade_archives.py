@@ -14,7 +14,7 @@ import pytest
 import pytest_twisted
 from twisted.internet.threads import deferToThread
 
-from dynamo.cli_support.session import Timing
+from dynamo.cli.support.session import Timing
 from tests.live.archives.contents import (
     CART,
     CODED,

@@ -14,8 +14,8 @@ import sys
 from typing import Any
 
 import dynamo.node
-import dynamo.sim.run
-from dynamo.sim.node_logs import silence_logs
+import sim.run
+from sim.node_logs import silence_logs
 from tests.mutants.hunt import SOUND, Hunt, Kill, hunt_all
 from tests.mutants.patch import applied
 from tests.mutants.registry import MUTANTS, PRESETS, SITUATIONS
@@ -25,7 +25,7 @@ SEEDS = 60
 CPU_PER_SEED_S = 120
 TEXT_CHARS = 110
 
-LOADED = (dynamo.node, dynamo.sim.run)
+LOADED = (dynamo.node, sim.run)
 """These import all modules of a node before any of them is patched."""
 
 

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from dynamo.sim.world.schedule import VirtualTimeScheduler
-from dynamo.sim.world.tally import InvariantTally
+from sim.world.schedule import VirtualTimeScheduler
+from sim.world.tally import InvariantTally
 
 
 class Found(Exception):

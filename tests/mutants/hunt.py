@@ -52,8 +52,8 @@ class Kill:
 
 def hunt(what: Hunt) -> Kill:
     """Run the seeds one after the other in this process, until one violates an invariant."""
-    from dynamo.sim.combined import plan as combined_plan
-    from dynamo.sim.run import plan, run
+    from sim.combined import plan as combined_plan
+    from sim.run import plan, run
 
     began = time.process_time()
     fault: AbstractContextManager[None] = nullcontext()

@@ -4,8 +4,8 @@ from functools import partial
 
 import attrs
 
-from dynamo.sim.world.plan import PlannedBucket, PlannedFault
 from dynamo.text.quantities import DAY_S
+from sim.world.plan import PlannedBucket, PlannedFault
 from tests.mutants.operator_scripts import is_passing, make_script
 from tests.mutants.patch import Edit, Mutant
 

@@ -1,6 +1,6 @@
 """Mutants of mirrors: each leaves out one rule of docs/internals/features/mirrors.md.
 
-`tests.sim.test_mirrors` searches for a seed of `dynamo.sim.mirrors` that finds each.
+`tests.sim.test_mirrors` searches for a seed of `sim.mirrors` that finds each.
 """
 
 from tests.mutants.patch import Edit, Mutant

@@ -4,14 +4,14 @@ from functools import partial
 
 import attrs
 
-from dynamo.sim.world.plan import Plan, PlannedBucket, PlannedFault
+from sim.world.plan import Plan, PlannedBucket, PlannedFault
 from tests.mutants.operator_scripts import PLAIN, is_passing, make_script
 from tests.mutants.patch import Edit, Mutant
 
 MEMBERSHIP = "dynamo.kernel.membership"
 CODED = PlannedBucket("coded", 2, "2+1", is_strict=False)
 
-JUDGE = "dynamo.kernel.model.store_meeting:judge_meeting"
+JUDGE = "dynamo.kernel.model.merging.store_meeting:judge_meeting"
 MERGE_UNASKED = Edit(
     JUDGE,
     "Refusal(describe_collisions(list_collisions(senior.table.states, junior.table.states)))",

@@ -4,7 +4,7 @@ from functools import partial
 
 import attrs
 
-from dynamo.sim.world.plan import Plan, PlannedBucket
+from sim.world.plan import Plan, PlannedBucket
 from tests.mutants.operator_scripts import is_passing, make_script
 from tests.mutants.patch import Edit, Mutant
 

@@ -16,7 +16,7 @@ BOOTSTRAP = "bootstrap-hides-bucket"
 FORMER_REVIEW = "__import__('tests.mutants.former_review').mutants.former_review"
 REVIEWER = "dynamo.kernel.rebalance.record_review:RecordReviewer"
 NODE_STATE = "dynamo.kernel.storage.state.node_state:NodeState"
-MERGER = "dynamo.kernel.membership.cluster_merge:ClusterMerger"
+MERGER = "dynamo.kernel.membership.merging.cluster_merge:ClusterMerger"
 ERASURE_CODING = "dynamo.features.erasure_coding"
 
 

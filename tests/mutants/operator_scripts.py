@@ -7,9 +7,9 @@ from contextlib import suppress
 from functools import partial
 
 from dynamo.features.disks.rules.changes import SIZE_MIN
-from dynamo.sim.combined.plan import CHUNK_BYTES, MEMBERS_MAX
-from dynamo.sim.run import run
-from dynamo.sim.world.plan import Plan, PlannedBucket, PlannedFault
+from sim.combined.plan import CHUNK_BYTES, MEMBERS_MAX
+from sim.run import run
+from sim.world.plan import Plan, PlannedBucket, PlannedFault
 from tests.mutants.first_violation import Found, stopping_at_the_first
 from tests.mutants.of_operator import MUTANTS
 from tests.mutants.patch import Mutant

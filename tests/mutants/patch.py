@@ -19,7 +19,7 @@ from typing import Any
 
 import attrs
 
-ORACLE = "dynamo.sim.oracle"
+ORACLE = "sim.oracle"
 """Calls from this package use the unchanged code."""
 
 
@@ -132,5 +132,5 @@ def _guarded(original: Any, faulty: Any) -> Any:
 def _rebind(was: Any, now: Any, name: str) -> None:
     """Replace a function in its own module and in all others that have imported it."""
     for module_name, module in list(sys.modules.items()):
-        if module_name.partition(".")[0] == "dynamo" and vars(module).get(name) is was:
+        if module_name.partition(".")[0] in ("dynamo", "sim") and vars(module).get(name) is was:
             setattr(module, name, now)

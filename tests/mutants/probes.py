@@ -24,7 +24,7 @@ from dynamo.kernel.ring import preference_list
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.support.cluster import GossipCluster, TestCluster
 from tests.support.disk import BUCKET_ID, Disk, draft, now, record
 from tests.support.swim_machine import Bed

@@ -5,8 +5,8 @@ The seed chooses only the client's operations and the timing, so most seeds find
 
 import attrs
 
-from dynamo.sim.combined.plan import CHUNK_BYTES
-from dynamo.sim.world.plan import Plan, PlannedBucket, PlannedFault
+from sim.combined.plan import CHUNK_BYTES
+from sim.world.plan import Plan, PlannedBucket, PlannedFault
 from tests.mutants.former_review import CLUSTER_RESTORE, EVICTION, LATE_NODE, LATE_VOLUMES
 from tests.mutants.of_recoveries import BOOTSTRAP
 

@@ -5,8 +5,8 @@ import signal
 
 import pytest
 
-from dynamo.sim.world.schedule import VirtualTimeScheduler
-from dynamo.sim.world.tally import InvariantTally
+from sim.world.schedule import VirtualTimeScheduler
+from sim.world.tally import InvariantTally
 from tests.mutants.first_violation import Found, stopping_at_the_first
 from tests.mutants.hunt import Hunt, Kill, hunt_all
 from tests.support.random_seeds import self_test

@@ -156,12 +156,12 @@ def verdict():
 """
     said = {}
     with applied(MUTANTS[name]):
-        for caller in ("dynamo.sim.oracle.quiescent", "dynamo.node"):
+        for caller in ("sim.oracle.quiescent", "dynamo.node"):
             told: dict[str, Any] = {**vars(record), "WriteTally": counting.WriteTally}
             told["__name__"] = caller
             exec(asked, told)
             said[caller] = (told["merge"](), told["verdict"]())
-    assert said["dynamo.sim.oracle.quiescent"] == (1, "pending")
+    assert said["sim.oracle.quiescent"] == (1, "pending")
     assert said["dynamo.node"] != (1, "pending")
 
 

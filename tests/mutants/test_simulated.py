@@ -5,7 +5,7 @@ import re
 import attrs
 import pytest
 
-from dynamo.sim.run import run
+from sim.run import run
 from tests.mutants.hunt import SOUND, Hunt, Kill, hunt_all
 from tests.mutants.patch import applied
 from tests.mutants.recovery_scripts import SCRIPTS, SYMPTOMS

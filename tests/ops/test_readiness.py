@@ -14,7 +14,7 @@ from dynamo.kernel.storage.disk.files import WriteFault
 from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.health.readiness import STAY_S
 from dynamo.ops.problems.rules.snapshot import ServiceLevel
-from dynamo.sim.clients.http_client import request_bytes
+from sim.clients.http_client import request_bytes
 from tests.support.cluster import API_PORT
 from tests.support.operated_fleet import OperatedFleet
 from tests.support.s3 import S3Cluster

@@ -2,8 +2,8 @@
 
 import attrs
 
-from dynamo.features.disks.status_table import print_disks
-from dynamo.features.secret_rotation.command import explain_completion
+from dynamo.cli.commands.secret import explain_completion
+from dynamo.cli.disks.status_table import print_disks
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.ops.problems.rules.snapshot import PeerSnapshot
 from tests.ops.test_problems import WELL, found

@@ -10,7 +10,7 @@ from dynamo.errors import AccessDenied, BadRequest, DynamoError, OperationRefuse
 from tests.support.routes import find_apis
 from tests.support.sources import MODULES, ROOT, name_of, tree_of
 
-NOT_OF_A_NODE = tuple(f"dynamo/{name}/" for name in ("cli", "cli_support", "client", "demo", "sim"))
+NOT_OF_A_NODE = ("dynamo/cli/", "dynamo/client/", "dynamo/demo/", "sim/")
 TAKE_A_CODE = {error.__name__: error for error in (AccessDenied, BadRequest, OperationRefused)}
 MAY_DEFINE_A_CODE = re.compile("|".join([*TAKE_A_CODE, r'code ?= ?"']))
 

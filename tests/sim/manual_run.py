@@ -6,11 +6,11 @@ from random import Random
 
 import attrs
 
-from dynamo.sim.combined.ledger import ClientFile, Excuse, Write
-from dynamo.sim.combined.run import CombinedRun, make_settings
-from dynamo.sim.world.plan import PlannedBucket, PlannedFault
-from dynamo.sim.world.tally import InvariantTally
-from dynamo.sim.world.world import World
+from sim.combined.ledger import ClientFile, Excuse, Write
+from sim.combined.run import CombinedRun, make_settings
+from sim.world.plan import PlannedBucket, PlannedFault
+from sim.world.tally import InvariantTally
+from sim.world.world import World
 from tests.mutants.operator_scripts import PLAIN, make_script
 
 

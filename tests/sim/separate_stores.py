@@ -5,8 +5,8 @@ import json
 from msgspec.structs import replace
 
 from dynamo.config.schema import BootstrapConfig
-from dynamo.kernel.model.merged_settings import read_settings
-from dynamo.sim.clients.http_client import request_bytes
+from dynamo.kernel.model.merging.merged_settings import read_settings
+from sim.clients.http_client import request_bytes
 from tests.sim.test_cluster_merge import call
 from tests.support.machine_fleet import MachineFleet
 

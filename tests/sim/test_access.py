@@ -8,10 +8,10 @@ from dynamo.features.access.keys import AccessKeyManager, RevocationStatus
 from dynamo.features.access.rules.signature_v4 import presign_query
 from dynamo.features.encryption.rules.sealing import unwrap
 from dynamo.kernel.membership.cluster_clock import RECOMPUTE_S
-from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
-from dynamo.sim.shell import Cluster
-from dynamo.sim.world.reactor import Reactor
-from dynamo.sim.world.world import API_PORT, World
+from sim.clients.http_client import HttpClient, Response, request_bytes
+from sim.shell import Cluster
+from sim.world.reactor import Reactor
+from sim.world.world import API_PORT, World
 from tests.support.aged import job_tombstones
 from tests.support.simulated import finish, make_bucket, start_world
 

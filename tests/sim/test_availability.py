@@ -6,10 +6,10 @@ from unittest.mock import Mock
 import pytest
 
 from dynamo.kernel.quorum.counting import ReadTally
-from dynamo.sim import run as running
-from dynamo.sim.clients import workload
-from dynamo.sim.oracle.availability import AvailabilityChecker
-from dynamo.sim.world.plan import Plan, PlanParameters, rounded_fault
+from sim import run as running
+from sim.clients import workload
+from sim.oracle.availability import AvailabilityChecker
+from sim.world.plan import Plan, PlanParameters, rounded_fault
 from tests.support.random_seeds import self_test
 
 SECONDS = 30.0

@@ -12,9 +12,9 @@ import pytest
 from dynamo.http.request import Request
 from dynamo.kernel.repair.corruption_repair import MUTUAL_WAIT_S
 from dynamo.kernel.storage.disk.chunks import digest_of
-from dynamo.sim.clients import requests
-from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.world.world import S3_PORT
+from sim.clients import requests
+from sim.clients.http_client import request_bytes
+from sim.world.world import S3_PORT
 from tests.support.commanded_cluster import CommandedCluster
 
 pytestmark = pytest.mark.long

@@ -6,8 +6,8 @@ import attrs
 import pytest
 
 from dynamo.kernel.wire.node_info import DiskSpace
-from dynamo.sim.clients import requests
-from dynamo.sim.clients.http_client import Response
+from sim.clients import requests
+from sim.clients.http_client import Response
 from tests.support.commanded_cluster import CommandedCluster
 
 pytestmark = pytest.mark.long

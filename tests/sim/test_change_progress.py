@@ -7,7 +7,7 @@ import pytest
 
 from dynamo.cli.diagnosis import describe_tolerance
 from dynamo.cli.health import describe_ring_change
-from dynamo.sim.shell import Cluster
+from sim.shell import Cluster
 
 pytestmark = pytest.mark.long
 

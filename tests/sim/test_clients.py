@@ -5,11 +5,11 @@ from typing import Any
 import attrs
 import pytest
 
-from dynamo.sim.clients.clients import WorkloadRunner
-from dynamo.sim.clients.http_client import Response
-from dynamo.sim.clients.operations import classify_outcome
-from dynamo.sim.world.history import History
-from dynamo.sim.world.plan import Operation, Plan
+from sim.clients.clients import WorkloadRunner
+from sim.clients.http_client import Response
+from sim.clients.operations import classify_outcome
+from sim.world.history import History
+from sim.world.plan import Operation, Plan
 from tests.support.random_seeds import self_test
 from tests.support.simulated import start_world
 

@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.errors import QuorumNotMet
 from dynamo.kernel.coordinator.requests import Attempt, PutRequest, RequestOptions, Upload
-from dynamo.sim.world.world import World
+from sim.world.world import World
 from tests.support.cluster import Body
 from tests.support.simulated import BUCKET, finish, make_bucket, put, read, start_world
 

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from dynamo.sim.clients.http_client import request_bytes
+from sim.clients.http_client import request_bytes
 from tests.support.machine_fleet import MachineFleet
 
 ALL = (1, 2, 3)

@@ -10,15 +10,15 @@ from twisted.internet.defer import fail
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.rebalance import record_review
 from dynamo.kernel.storage.records.version_pins import VersionPinTracker
-from dynamo.sim.combined import sizes
-from dynamo.sim.combined.ledger import Excuse, Ledger, SettingChange
-from dynamo.sim.combined.overlaps import OverlapRecorder, list_missing_partners
-from dynamo.sim.combined.plan import CHUNK_BYTES, INCIDENTS, OPTIONS, draw
-from dynamo.sim.combined.run import KINDS
-from dynamo.sim.combined.truth import DriveContents, can_survive_host_failures, is_recoverable
-from dynamo.sim.run import run
-from dynamo.sim.shrink import plan_from_json, plan_to_json
-from dynamo.sim.world.plan import Plan, PlannedBucket, PlannedFault
+from sim.combined import sizes
+from sim.combined.ledger import Excuse, Ledger, SettingChange
+from sim.combined.overlaps import OverlapRecorder, list_missing_partners
+from sim.combined.plan import CHUNK_BYTES, INCIDENTS, OPTIONS, draw
+from sim.combined.run import KINDS
+from sim.combined.truth import DriveContents, can_survive_host_failures, is_recoverable
+from sim.run import run
+from sim.shrink import plan_from_json, plan_to_json
+from sim.world.plan import Plan, PlannedBucket, PlannedFault
 
 QUICK = (36, 46)
 SAMPLE = (

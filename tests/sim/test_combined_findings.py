@@ -12,14 +12,14 @@ from dynamo.kernel.membership.readiness import SEED_WAIT_S
 from dynamo.kernel.storage.records import purge, purge_journal
 from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
 from dynamo.kernel.wire.protocol import OLDEST
-from dynamo.sim.clients import requests
-from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
-from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.combined.cluster import OperatedCluster
-from dynamo.sim.combined.plan import draw
-from dynamo.sim.run import run
-from dynamo.sim.world.plan import PlannedFault
-from dynamo.sim.world.world import World
+from sim.clients import requests
+from sim.clients.erasure_coding import CHUNK_BYTES
+from sim.clients.http_client import request_bytes
+from sim.combined.cluster import OperatedCluster
+from sim.combined.plan import draw
+from sim.run import run
+from sim.world.plan import PlannedFault
+from sim.world.world import World
 from tests.kernel.rebalance.test_outdated_recovery import RestoredFleet
 from tests.sim.test_cluster_merge import consent, start_interim
 from tests.support.machine_fleet import MachineFleet

@@ -1,4 +1,4 @@
-"""Tests of the command `python -m dynamo.sim`: output, exit status and repeatable seeds."""
+"""Tests of the command `python -m sim`: output, exit status and repeatable seeds."""
 
 import os
 import re
@@ -13,17 +13,17 @@ from typing import Any
 import attrs
 import pytest
 
-from dynamo.sim import __main__ as command
-from dynamo.sim import run as running
-from dynamo.sim import seed_workers
-from dynamo.sim.faults.faults import KINDS
-from dynamo.sim.oracle.invariants import INVARIANTS
-from dynamo.sim.outcome import Outcome
-from dynamo.sim.report import SeedBatchReport
-from dynamo.sim.seed_workers import SimulatorCrash, map_seeds
-from dynamo.sim.shrink import plan_from_json, plan_to_json
-from dynamo.sim.world.plan import Plan
-from dynamo.sim.world.tally import InvariantTally
+from sim import __main__ as command
+from sim import run as running
+from sim import seed_workers
+from sim.faults.faults import KINDS
+from sim.oracle.invariants import INVARIANTS
+from sim.outcome import Outcome
+from sim.report import SeedBatchReport
+from sim.seed_workers import SimulatorCrash, map_seeds
+from sim.shrink import plan_from_json, plan_to_json
+from sim.world.plan import Plan
+from sim.world.tally import InvariantTally
 from tests.support.fork_server import die_with_parent
 from tests.support.random_seeds import self_test
 from tests.support.seed_work import square
@@ -36,7 +36,7 @@ SEED = 3
 
 def simulate(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, "-m", "dynamo.sim", *arguments],
+        [sys.executable, "-m", "sim", *arguments],
         cwd=ROOT,
         env={**os.environ, "PYTHONPATH": str(ROOT), **environment},
         capture_output=True,
@@ -166,7 +166,7 @@ def test_a_report_names_each_failing_seed_with_the_command_that_repeats_it() -> 
     assert "skipped I9, disk fault: 2" in lines
     at = lines.index("seed 9 violates I1")
     assert lines[at + 1] == "  I1 (No lost writes) at 12.500 s: w7 of plain/k is nowhere"
-    assert lines[at + 2] == "  python -m dynamo.sim --seed 9 --replication --trace"
+    assert lines[at + 2] == "  python -m sim --seed 9 --replication --trace"
     assert "2 seeds, 1.00 simulated hours (5.0 of nodes), 20 requests, 3.0 s real" in "\n".join(
         lines
     )
@@ -223,7 +223,7 @@ def test_a_failed_seed_is_printed_immediately(monkeypatch: Any, capsys: Any) -> 
 @pytest.mark.needs("linux")
 def test_ctrl_c_prints_the_results_so_far() -> None:
     process = subprocess.Popen(
-        [sys.executable, "-m", "dynamo.sim", "--seeds", "5000", "--jobs", "2"],
+        [sys.executable, "-m", "sim", "--seeds", "5000", "--jobs", "2"],
         cwd=ROOT,
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         stdout=subprocess.PIPE,

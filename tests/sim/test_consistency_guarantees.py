@@ -7,11 +7,11 @@ from unittest.mock import patch
 import pytest
 
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.sim.clients import requests
-from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.oracle.invariants import INVARIANTS
-from dynamo.sim.shell import Cluster
-from dynamo.sim.world.world import API_PORT, S3_PORT
+from sim.clients import requests
+from sim.clients.http_client import request_bytes
+from sim.oracle.invariants import INVARIANTS
+from sim.shell import Cluster
+from sim.world.world import API_PORT, S3_PORT
 
 KEY = "k"
 

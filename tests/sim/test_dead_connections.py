@@ -2,9 +2,9 @@
 
 import pytest
 
-from dynamo.sim.faults.network import LinkFaultInjector
-from dynamo.sim.shell import Cluster
-from dynamo.sim.world.plan import PlannedFault
+from sim.faults.network import LinkFaultInjector
+from sim.shell import Cluster
+from sim.world.plan import PlannedFault
 
 LARGE = bytes(100_000)
 

@@ -7,10 +7,10 @@ import pytest
 
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.redundancy.rules.participants import Participants
-from dynamo.sim.clients import requests
-from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.combined.plan import draw
-from dynamo.sim.run import run
+from sim.clients import requests
+from sim.clients.http_client import request_bytes
+from sim.combined.plan import draw
+from sim.run import run
 from tests.mutants.first_violation import Found, stopping_at_the_first
 from tests.support.commanded_cluster import CommandedCluster
 from tests.support.random_seeds import find_seed, self_test

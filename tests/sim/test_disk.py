@@ -15,8 +15,8 @@ from twisted.internet.task import Clock
 from dynamo.errors import MissingChunks, NotReady, StorageFault
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.disk.engine import Job
-from dynamo.sim.world.disk import SimDisk, SimulatedDrive
-from dynamo.sim.world.disk_chunks import WRITEBACK_S
+from sim.world.disk import SimDisk, SimulatedDrive
+from sim.world.disk_chunks import WRITEBACK_S
 from tests.support.disk import failing
 from tests.support.sim_disk import drive_on, step, wait
 

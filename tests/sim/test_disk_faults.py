@@ -17,9 +17,9 @@ from dynamo.kernel.storage.disk.disk import Disk
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.records.record_store import RecordStore
-from dynamo.sim.world.disk import SimulatedDrive
-from dynamo.sim.world.disk_timing import DiskLatencyModel, DiskThreadScheduler
-from dynamo.sim.world.memory_tables import Changes
+from sim.world.disk import SimulatedDrive
+from sim.world.disk_timing import DiskLatencyModel, DiskThreadScheduler
+from sim.world.memory_tables import Changes
 from tests.sim import test_disk
 from tests.sim.test_disk import (
     LONG_S,

@@ -3,7 +3,7 @@
 import pytest
 
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
-from dynamo.sim.world.world import World
+from sim.world.world import World
 from tests.support.simulated import make_bucket, put, start_world
 
 VICTIM = "n1"

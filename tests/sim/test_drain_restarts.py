@@ -5,7 +5,7 @@ from twisted.internet.task import deferLater
 
 from dynamo.cli.health import describe_ring_change
 from dynamo.kernel.rebalance import drain
-from dynamo.sim.shell import Cluster
+from sim.shell import Cluster
 
 pytestmark = pytest.mark.long
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.sim.shell import Cluster
+from sim.shell import Cluster
 
 pytestmark = pytest.mark.long
 

@@ -16,15 +16,15 @@ from dynamo.kernel.ring.recovery import PartitionPullTracker
 from dynamo.kernel.storage.records import purged_versions, row_keys
 from dynamo.ops.problems.api import ProblemJson
 from dynamo.ops.problems.rules.snapshot import Subject
-from dynamo.sim.combined import overwrites, remedies, sizes, tolerance_check
-from dynamo.sim.combined.advice import Advice
-from dynamo.sim.combined.durability import REPLICATION_S
-from dynamo.sim.combined.ledger import Excuse
-from dynamo.sim.combined.loss_reports import list_corrupt_deletes
-from dynamo.sim.combined.plan import DAY_S
-from dynamo.sim.oracle.erasure_coding import ErasureCodingChecker
-from dynamo.sim.run import run
-from dynamo.sim.world.plan import PlannedFault
+from sim.combined import overwrites, remedies, sizes, tolerance_check
+from sim.combined.advice import Advice
+from sim.combined.durability import REPLICATION_S
+from sim.combined.ledger import Excuse
+from sim.combined.loss_reports import list_corrupt_deletes
+from sim.combined.plan import DAY_S
+from sim.oracle.erasure_coding import ErasureCodingChecker
+from sim.run import run
+from sim.world.plan import PlannedFault
 from tests.mutants.first_violation import Found, stopping_at_the_first
 from tests.mutants.of_mistakes import CODED, SCRIPTS
 from tests.mutants.operator_scripts import PLAIN

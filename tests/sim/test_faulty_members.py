@@ -7,9 +7,9 @@ import pytest
 
 from dynamo.errors import FileExists, NoSuchBucket, NotReady, QuorumNotMet
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.sim.faults.faults import FaultInjector
-from dynamo.sim.world.plan import PlannedFault
-from dynamo.sim.world.world import World
+from sim.faults.faults import FaultInjector
+from sim.world.plan import PlannedFault
+from sim.world.world import World
 from tests.sim.test_access import REFUSED, UNAVAILABLE, KeyCluster, keys_of
 from tests.support.sim_probe import FakeOracle
 from tests.support.simulated import finish, make_bucket, put, read

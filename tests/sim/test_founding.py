@@ -5,8 +5,8 @@ from random import Random
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
-from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.world.world import World
+from sim.clients.http_client import request_bytes
+from sim.world.world import World
 from tests.sim.separate_stores import ALL, is_ready, make_fleet, send, start
 from tests.sim.test_stand_ins import run_dynamo
 from tests.support.machine_fleet import MachineFleet

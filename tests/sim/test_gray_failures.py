@@ -11,10 +11,10 @@ from twisted.internet.task import LoopingCall
 
 from dynamo.kernel.coordinator.issuer_affinity import IssuerAffinity
 from dynamo.kernel.quorum.latency import LOOKUP_COST
-from dynamo.sim.clients.http_client import HttpClient, request_bytes
-from dynamo.sim.world.reactor import Reactor
-from dynamo.sim.world.tcp_pipe import Pipe
-from dynamo.sim.world.world import World
+from sim.clients.http_client import HttpClient, request_bytes
+from sim.world.reactor import Reactor
+from sim.world.tcp_pipe import Pipe
+from sim.world.world import World
 
 SLOW = "n3"
 STRICT = {"conflicts": "latest", "quorum": "strict"}

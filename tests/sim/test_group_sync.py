@@ -14,7 +14,7 @@ from dynamo.kernel.replica.chunk_verification import find_unverified
 from dynamo.kernel.replica.local import LocalReplica
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.records.row_repair import merge_with_lost_chunks
-from dynamo.sim.world.disk_chunks import GROUP_CHUNKS
+from sim.world.disk_chunks import GROUP_CHUNKS
 from tests.support.disk import BUCKET_ID, build_records, now, record
 from tests.support.sim_disk import drive_on, step, wait
 

@@ -3,7 +3,7 @@
 import attrs
 import pytest
 
-from dynamo.sim.combined.ledger import SettingChange
+from sim.combined.ledger import SettingChange
 from tests.mutants.operator_scripts import PLAIN
 from tests.sim.manual_run import ManualRun
 from tests.support.random_seeds import self_test

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.sim.shell import Cluster, RequestFailed
+from sim.shell import Cluster, RequestFailed
 
 KEYS = [f"k{number}" for number in range(20)]
 

@@ -3,7 +3,7 @@
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
-from dynamo.sim.shell import Cluster, RequestFailed
+from sim.shell import Cluster, RequestFailed
 from tests.sim.test_events import texts
 
 pytestmark = pytest.mark.long

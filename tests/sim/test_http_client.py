@@ -6,13 +6,13 @@ from typing import Any
 import pytest
 from twisted.internet.protocol import Factory, Protocol
 
-from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
-from dynamo.sim.world import tcp_pipe
-from dynamo.sim.world.network import Network
-from dynamo.sim.world.reactor import Reactor
-from dynamo.sim.world.schedule import VirtualTimeScheduler
-from dynamo.sim.world.trace import TraceRecorder
-from dynamo.sim.world.world import API_PORT, World
+from sim.clients.http_client import HttpClient, Response, request_bytes
+from sim.world import tcp_pipe
+from sim.world.network import Network
+from sim.world.reactor import Reactor
+from sim.world.schedule import VirtualTimeScheduler
+from sim.world.trace import TraceRecorder
+from sim.world.world import API_PORT, World
 from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]

@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME, SET_ASIDE_RECORDS
 from dynamo.kernel.storage.records import purge_journal, set_aside
-from dynamo.sim.clients.http_client import request_bytes
+from sim.clients.http_client import request_bytes
 from tests.sim.test_cluster_merge import consent
 from tests.support.machine_fleet import MachineFleet
 

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.ring.ring import RingMember
-from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.world.world import World
+from sim.clients.http_client import request_bytes
+from sim.world.world import World
 from tests.support.machine_fleet import MachineFleet
 
 ALL = (1, 2, 3)

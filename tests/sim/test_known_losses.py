@@ -5,8 +5,8 @@ from contextlib import suppress
 import attrs
 import pytest
 
-from dynamo.sim.run import run
-from dynamo.sim.world.plan import PlannedFault
+from sim.run import run
+from sim.world.plan import PlannedFault
 from tests.mutants.first_violation import Found, stopping_at_the_first
 from tests.mutants.operator_scripts import PLAIN, make_script
 from tests.mutants.patch import Edit, Mutant, applied

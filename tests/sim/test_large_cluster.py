@@ -7,7 +7,7 @@ import pytest
 
 from dynamo.kernel.peers.remote import RemoteReplica
 from dynamo.kernel.wire.node_info import NodeInfo
-from dynamo.sim.world.world import World
+from sim.world.world import World
 
 pytestmark = pytest.mark.long
 

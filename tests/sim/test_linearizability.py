@@ -7,7 +7,7 @@ from random import Random
 import attrs
 import pytest
 
-from dynamo.sim.oracle.linearizability import ABSENT, ClientCall, find_contradiction
+from sim.oracle.linearizability import ABSENT, ClientCall, find_contradiction
 from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]

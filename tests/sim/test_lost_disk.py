@@ -13,7 +13,7 @@ from dynamo.kernel.model.record import Record
 from dynamo.kernel.rebalance import partition_pull
 from dynamo.kernel.storage.records.chunk_references import count_references
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
-from dynamo.sim.world.world import World
+from sim.world.world import World
 from tests.support.cluster import body_of
 from tests.support.simulated import (
     delete,

@@ -11,8 +11,8 @@ import pytest
 from dynamo.client.failure import EXIT_CRITICAL, EXIT_TEMPFAIL, EXIT_WARNING
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.sim.clients import requests
-from dynamo.sim.clients.http_client import request_bytes
+from sim.clients import requests
+from sim.clients.http_client import request_bytes
 from tests.support.commanded_cluster import CommandedCluster
 
 KEYS = [f"file{number}" for number in range(8)]

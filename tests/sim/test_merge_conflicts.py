@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from dynamo.config.schema import BootstrapConfig
 from dynamo.features.merge_conflicts.rules import describe_conflict
-from dynamo.kernel.model.merged_settings import read_settings
+from dynamo.kernel.model.merging.merged_settings import read_settings
 from tests.sim.test_cluster_merge import ALL, call, consent, merge, start_interim
 from tests.support.machine_fleet import MachineFleet
 

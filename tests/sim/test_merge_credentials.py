@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from dynamo.config.schema import BootstrapConfig
-from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.world.world import World
+from sim.clients.http_client import request_bytes
+from sim.world.world import World
 from tests.sim.separate_stores import ALL, settings_of, start
 from tests.sim.test_cluster_merge import merge, start_interim
 from tests.support.machine_fleet import MachineFleet

@@ -2,9 +2,9 @@
 
 import pytest
 
-from dynamo.sim.mirrors.long_waits import CAUSES, DAY_S
-from dynamo.sim.mirrors.scenario import MirrorScenario, MirrorScenarioConfig
-from dynamo.sim.mirrors.sites import MirrorViolation
+from sim.mirrors.long_waits import CAUSES, DAY_S
+from sim.mirrors.scenario import MirrorScenario, MirrorScenarioConfig
+from sim.mirrors.sites import MirrorViolation
 from tests.mutants.of_mirrors import MUTANTS, REPORTS_NO_GAP
 from tests.mutants.of_moves import ORDERED_IN_THE_PAST
 from tests.mutants.patch import applied

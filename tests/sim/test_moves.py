@@ -6,9 +6,9 @@ import pytest
 from dynamo.errors import NotReady
 from dynamo.features.file_operations.moves import Move
 from dynamo.kernel.coordinator.requests import STRICT
-from dynamo.sim.combined.ledger import Ledger
-from dynamo.sim.combined.plan import draw
-from dynamo.sim.run import run
+from sim.combined.ledger import Ledger
+from sim.combined.plan import draw
+from sim.run import run
 from tests.mutants.hunt import Hunt, hunt
 from tests.mutants.of_moves import (
     DELETES_A_LATER_WRITE,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.sim.world.network import TCP_TIMEOUT_S
+from sim.world.network import TCP_TIMEOUT_S
 from tests.support.random_seeds import self_test
 from tests.support.sim_probe import Bench
 

@@ -7,11 +7,11 @@ import pytest
 from twisted.internet.defer import Deferred, fail
 from twisted.logger import Logger
 
-from dynamo.sim.node_logs import watching_logs
-from dynamo.sim.world.message_text import describe_segment
-from dynamo.sim.world.reactor import Reactor
-from dynamo.sim.world.tally import InvariantTally
-from dynamo.sim.world.world import World
+from sim.node_logs import watching_logs
+from sim.world.message_text import describe_segment
+from sim.world.reactor import Reactor
+from sim.world.tally import InvariantTally
+from sim.world.world import World
 from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]

@@ -4,8 +4,8 @@ from contextlib import suppress
 
 import pytest
 
-from dynamo.sim.combined.plan import draw
-from dynamo.sim.run import run
+from sim.combined.plan import draw
+from sim.run import run
 from tests.mutants.first_violation import Found, stopping_at_the_first
 from tests.mutants.patch import Edit, Mutant, applied
 from tests.support.random_seeds import self_test

@@ -12,15 +12,15 @@ from dynamo.kernel.repair.scrub import Scrubber
 from dynamo.kernel.storage.records.record_rows import RECORDS, load_owned, put_record
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.rest.forms.files import FileFormRoutes
-from dynamo.sim.clients.clients import WorkloadRunner
-from dynamo.sim.clients.workload import draw_workload
-from dynamo.sim.oracle.invariants import INVARIANTS
-from dynamo.sim.oracle.oracle import Oracle
-from dynamo.sim.oracle.pending_hints import PendingHintChecker
-from dynamo.sim.world.history import History
-from dynamo.sim.world.plan import Plan, PlanParameters
-from dynamo.sim.world.tally import InvariantTally
-from dynamo.sim.world.world import World
+from sim.clients.clients import WorkloadRunner
+from sim.clients.workload import draw_workload
+from sim.oracle.invariants import INVARIANTS
+from sim.oracle.oracle import Oracle
+from sim.oracle.pending_hints import PendingHintChecker
+from sim.world.history import History
+from sim.world.plan import Plan, PlanParameters
+from sim.world.tally import InvariantTally
+from sim.world.world import World
 from tests.support.random_seeds import self_test
 
 pytestmark = pytest.mark.long

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from dynamo.sim.oracle import causality
-from dynamo.sim.world.history import ClientDisconnect, Write, WriteOutcome
+from sim.oracle import causality
+from sim.world.history import ClientDisconnect, Write, WriteOutcome
 from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]

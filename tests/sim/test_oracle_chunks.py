@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.chunks import digest_of
-from dynamo.sim.world.disk import SimulatedDrive
+from sim.world.disk import SimulatedDrive
 from tests.sim.test_oracle_disk_registry import Drives, put
 from tests.support.random_seeds import self_test
 from tests.support.sim_disk import drive_on, step, wait

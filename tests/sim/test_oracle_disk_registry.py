@@ -18,10 +18,10 @@ from dynamo.kernel.storage.row_codec import (
     CorruptedRow,
     Hint,
 )
-from dynamo.sim.oracle.disk_registry import DiskRegistry
-from dynamo.sim.world.history import History, Write, etag_of, make_body
-from dynamo.sim.world.memory_tables import Changes
-from dynamo.sim.world.tally import InvariantTally
+from sim.oracle.disk_registry import DiskRegistry
+from sim.world.history import History, Write, etag_of, make_body
+from sim.world.memory_tables import Changes
+from sim.world.tally import InvariantTally
 from tests.support.random_seeds import self_test
 from tests.support.sim_disk import drive_on
 

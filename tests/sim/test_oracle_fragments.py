@@ -5,8 +5,8 @@ from unittest.mock import Mock
 import pytest
 
 from dynamo.kernel.model.record import Record, Version
-from dynamo.sim.oracle.disk_mirror import DriveShadowCopy
-from dynamo.sim.oracle.fragments import FragmentChecker
+from sim.oracle.disk_mirror import DriveShadowCopy
+from sim.oracle.fragments import FragmentChecker
 from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]

@@ -10,8 +10,8 @@ from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.records import key_index, row_keys
 from dynamo.kernel.storage.records.key_index import IndexEntry
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
-from dynamo.sim.oracle.merkle import CHECK_INTERVAL_S, MerkleTreeChecker
-from dynamo.sim.world.memory_tables import DriveReadHandle, MemoryTable, StoreView
+from sim.oracle.merkle import CHECK_INTERVAL_S, MerkleTreeChecker
+from sim.world.memory_tables import DriveReadHandle, MemoryTable, StoreView
 from tests.sim.test_oracle_disk_registry import MADE
 from tests.sim.test_oracle_ring_changes import STEADY, Changing
 from tests.support.random_seeds import self_test

@@ -7,8 +7,8 @@ import pytest
 
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.row_codec import STATE
-from dynamo.sim.oracle.operations import FAULT_FREE_S, ClientOperationChecker
-from dynamo.sim.world.history import BucketChange, Listing, ObservedRead, RequestResult, Write
+from sim.oracle.operations import FAULT_FREE_S, ClientOperationChecker
+from sim.world.history import BucketChange, Listing, ObservedRead, RequestResult, Write
 from tests.sim.test_oracle_disk_registry import MADE, Drives, Spoilt, put
 from tests.support.random_seeds import self_test
 

@@ -5,8 +5,8 @@ import pytest
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.records import hints
 from dynamo.kernel.storage.row_codec import HINT, Hint
-from dynamo.sim.oracle.pending_hints import PendingHintChecker, VisibleVersions
-from dynamo.sim.oracle.visibility import VersionArrivalTracker
+from sim.oracle.pending_hints import PendingHintChecker, VisibleVersions
+from sim.oracle.visibility import VersionArrivalTracker
 from tests.sim.test_oracle_disk_registry import MADE, Spoilt, put
 from tests.sim.test_oracle_operations import Run
 from tests.sim.test_oracle_quiescent import at_rest

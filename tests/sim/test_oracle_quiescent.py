@@ -13,12 +13,12 @@ from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.chunk_pins import ChunkPinTracker
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
-from dynamo.sim.clients.http_client import Response
-from dynamo.sim.oracle.listings import ListingChecker
-from dynamo.sim.oracle.quiescent import TIMERS_MAX, QuiescentStateChecker
-from dynamo.sim.oracle.ring_changes import RingChangeChecker
-from dynamo.sim.world.history import ObservedRead
-from dynamo.sim.world.schedule import START_S
+from sim.clients.http_client import Response
+from sim.oracle.listings import ListingChecker
+from sim.oracle.quiescent import TIMERS_MAX, QuiescentStateChecker
+from sim.oracle.ring_changes import RingChangeChecker
+from sim.world.history import ObservedRead
+from sim.world.schedule import START_S
 from tests.sim.test_oracle_disk_registry import Spoilt, put
 from tests.sim.test_oracle_operations import Run
 from tests.support.random_seeds import self_test

@@ -8,10 +8,10 @@ from twisted.internet.defer import Deferred, succeed
 
 from dynamo.kernel.coordinator.read_repair import ReadRepair
 from dynamo.kernel.model.record import Record
-from dynamo.sim.clients.http_client import Response
-from dynamo.sim.oracle.oracle import Oracle
-from dynamo.sim.oracle.read_repair import TASKS, ReadRepairChecker
-from dynamo.sim.world.world import World
+from sim.clients.http_client import Response
+from sim.oracle.oracle import Oracle
+from sim.oracle.read_repair import TASKS, ReadRepairChecker
+from sim.world.world import World
 from tests.sim.test_oracle import Run as WholeRun
 from tests.sim.test_oracle_disk_registry import put
 from tests.sim.test_oracle_operations import Run

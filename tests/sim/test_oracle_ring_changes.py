@@ -13,7 +13,7 @@ from dynamo.kernel.ring.layout.layout import NONE, Layout
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.storage.row_codec import CORRUPTED_ROWS, LAYOUT, META, STATE, CorruptedRow
 from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW
-from dynamo.sim.oracle.ring_changes import RingChangeChecker
+from sim.oracle.ring_changes import RingChangeChecker
 from tests.sim.test_oracle_disk_registry import Spoilt, put
 from tests.sim.test_oracle_operations import Run
 from tests.support.random_seeds import self_test

@@ -2,8 +2,8 @@
 
 import pytest
 
-from dynamo.sim.oracle.versions import VersionListingChecker
-from dynamo.sim.world.history import VersionListing, VersionRemoval
+from sim.oracle.versions import VersionListingChecker
+from sim.world.history import VersionListing, VersionRemoval
 from tests.sim.test_oracle_operations import Run
 from tests.sim.test_oracle_quiescent import rest
 from tests.support.random_seeds import self_test

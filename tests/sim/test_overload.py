@@ -6,9 +6,9 @@ import pytest
 
 from dynamo.kernel.quorum.hedging import WRITE_HEDGE_DELAY_S
 from dynamo.runtime.pause_detector import PAUSE_S
-from dynamo.sim.clients.http_client import HttpClient, request_bytes
-from dynamo.sim.shell import Cluster
-from dynamo.sim.world.reactor import Reactor
+from sim.clients.http_client import HttpClient, request_bytes
+from sim.shell import Cluster
+from sim.world.reactor import Reactor
 
 pytestmark = pytest.mark.long
 

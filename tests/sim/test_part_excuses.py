@@ -7,10 +7,10 @@ from random import Random
 import attrs
 import pytest
 
-from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.combined.ledger import WRITE_META, Write
-from dynamo.sim.combined.plan import CHUNK_BYTES
 from dynamo.text.xml_tree import parse_xml_tree
+from sim.clients.http_client import request_bytes
+from sim.combined.ledger import WRITE_META, Write
+from sim.combined.plan import CHUNK_BYTES
 from tests.mutants.operator_scripts import PLAIN
 from tests.mutants.patch import Edit, Mutant, applied
 from tests.sim.manual_run import ManualRun

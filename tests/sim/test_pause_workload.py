@@ -11,12 +11,12 @@ from twisted.internet.task import Clock
 
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.sim.faults import pauses
-from dynamo.sim.faults.scenarios import COPIES, ZONE
-from dynamo.sim.oracle.buckets import BucketChangeChecker
-from dynamo.sim.run import plan
-from dynamo.sim.world.history import BucketChange, ObservedRead, Write, WriteOutcome
-from dynamo.sim.world.plan import PlanBuilder, PlanParameters
+from sim.faults import pauses
+from sim.faults.scenarios import COPIES, ZONE
+from sim.oracle.buckets import BucketChangeChecker
+from sim.run import plan
+from sim.world.history import BucketChange, ObservedRead, Write, WriteOutcome
+from sim.world.plan import PlanBuilder, PlanParameters
 from tests.sim.test_oracle_operations import Run
 from tests.support.random_seeds import self_test
 from tests.support.sim_disk import drive_on

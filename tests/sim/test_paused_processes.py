@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from dynamo.sim.world.network import BUFFERED_PACKETS_MAX
-from dynamo.sim.world.tcp_pipe import WINDOW_BYTES
-from dynamo.sim.world.udp import BUFFER_BYTES, PACKET_BYTES
+from sim.world.network import BUFFERED_PACKETS_MAX
+from sim.world.tcp_pipe import WINDOW_BYTES
+from sim.world.udp import BUFFER_BYTES, PACKET_BYTES
 from tests.support.random_seeds import self_test
 from tests.support.sim_probe import TCP_PORT, UDP_PORT, Bench, Lines
 

@@ -7,11 +7,11 @@ import pytest
 
 from dynamo.kernel.quorum.hedging import WRITE_HEDGE_DELAY_S
 from dynamo.kernel.replica.chunk_leases import CHECK_INTERVAL_S
-from dynamo.sim.combined import sizes
-from dynamo.sim.combined.client import FileClient
-from dynamo.sim.combined.pauses import LENGTHS_S, SHORT_LEASES, with_pauses
-from dynamo.sim.combined.plan import draw
-from dynamo.sim.run import run
+from sim.combined import sizes
+from sim.combined.client import FileClient
+from sim.combined.pauses import LENGTHS_S, SHORT_LEASES, with_pauses
+from sim.combined.plan import draw
+from sim.run import run
 from tests.mutants.of_moves import LATEST, VERSIONED
 from tests.mutants.operator_scripts import make_script
 from tests.support.random_seeds import limit_seeds, self_test

@@ -17,8 +17,8 @@ from dynamo.kernel.storage.disk.health import HANG_TIMEOUT_S
 from dynamo.ops.problems import stall_watch
 from dynamo.ops.problems.examiner import BLOCKED_S, CHECK_INTERVAL_S
 from dynamo.ops.problems.rules.snapshot import Problem
-from dynamo.sim.shell import Cluster
-from dynamo.sim.world.world import World
+from sim.shell import Cluster
+from sim.world.world import World
 from tests.support.logs import hearing
 from tests.support.simulated import finish, start_world
 

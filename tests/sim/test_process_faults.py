@@ -10,8 +10,8 @@ from dynamo.errors import DynamoError, StorageFull
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.storage.disk.chunks import digest_of
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
-from dynamo.sim.faults.faults import FAILURES, SCRIPTED_KINDS, draw_faults
-from dynamo.sim.world.plan import UNTIL_END_S, PlannedFault
+from sim.faults.faults import FAILURES, SCRIPTED_KINDS, draw_faults
+from sim.world.plan import UNTIL_END_S, PlannedFault
 from tests.support.random_seeds import self_test
 from tests.support.sim_probe import Bench
 

@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
-from dynamo.sim.clients.races import LINEARIZABLE_BUCKETS, WEIGHTS, RacePlanBuilder
-from dynamo.sim.run import run
-from dynamo.sim.world.plan import Operation, Plan, PlannedFault
+from sim.clients.races import LINEARIZABLE_BUCKETS, WEIGHTS, RacePlanBuilder
+from sim.run import run
+from sim.world.plan import Operation, Plan, PlannedFault
 from tests.mutants.patch import applied
 from tests.mutants.registry import MUTANTS
 from tests.support.random_seeds import self_test

@@ -10,8 +10,8 @@ from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 from twisted.internet.interfaces import IPushProducer
 from zope.interface import implementer
 
-from dynamo.sim.world.network import TCP_TIMEOUT_S
-from dynamo.sim.world.schedule import START_S, VirtualTimeScheduler
+from sim.world.network import TCP_TIMEOUT_S
+from sim.world.schedule import START_S, VirtualTimeScheduler
 from tests.support.logs import hearing
 from tests.support.random_seeds import self_test
 from tests.support.sim_probe import Bench, Lines

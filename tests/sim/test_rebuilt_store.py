@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from dynamo.kernel.storage.records import purge_journal, set_aside
-from dynamo.sim.faults import disks
+from sim.faults import disks
 from tests.support.machine_fleet import MachineFleet
 
 pytestmark = pytest.mark.long

@@ -6,10 +6,10 @@ import attrs
 import pytest
 
 from dynamo.kernel.storage.records.record_rows import RECORDS
-from dynamo.sim.combined import final_check
-from dynamo.sim.outcome import Outcome
-from dynamo.sim.run import run
-from dynamo.sim.world.plan import Plan, PlannedFault
+from sim.combined import final_check
+from sim.outcome import Outcome
+from sim.run import run
+from sim.world.plan import Plan, PlannedFault
 from tests.mutants.first_violation import Found, stopping_at_the_first
 from tests.mutants.of_mistakes import MERGE_UNASKED
 from tests.mutants.operator_scripts import PLAIN, make_script
@@ -144,7 +144,7 @@ def test_the_way_out_must_lose_no_file():
     rows = f"[*txn.keys({RECORDS!r}, b'')]"
     delete_all = f"lambda txn, _: [txn.delete({RECORDS!r}, row) for row in {rows}]"
     edit = Edit(
-        "dynamo.kernel.membership.cluster_merge:ClusterMerger.store_merge",
+        "dynamo.kernel.membership.merging.cluster_merge:ClusterMerger.store_merge",
         "    is_remote_interim = ",
         f"    await identity.records.submit({delete_all}, frees_space=True)\n"
         "    is_remote_interim = ",

@@ -3,9 +3,9 @@
 import attrs
 import pytest
 
-from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.combined import sizes
-from dynamo.sim.world.plan import PlannedFault
+from sim.clients.http_client import request_bytes
+from sim.combined import sizes
+from sim.world.plan import PlannedFault
 from tests.mutants.operator_scripts import PLAIN
 from tests.sim.manual_run import ManualRun
 from tests.support.random_seeds import self_test

@@ -5,13 +5,13 @@ from random import Random
 import attrs
 import pytest
 
-from dynamo.sim import run as running
-from dynamo.sim.faults.faults import draw_ring_changes
-from dynamo.sim.faults.ring_changes import RING_KINDS
-from dynamo.sim.outcome import Outcome
-from dynamo.sim.run import plan, run
-from dynamo.sim.shrink import plan_from_json, plan_to_json
-from dynamo.sim.world.plan import Plan, PlannedFault, PlanParameters
+from sim import run as running
+from sim.faults.faults import draw_ring_changes
+from sim.faults.ring_changes import RING_KINDS
+from sim.outcome import Outcome
+from sim.run import plan, run
+from sim.shrink import plan_from_json, plan_to_json
+from sim.world.plan import Plan, PlannedFault, PlanParameters
 from tests.support.sim_probe import Bench
 
 NAMES = ["n1", "n2", "n3", "n4", "n5", "n6"]

@@ -6,13 +6,13 @@ from random import Random
 import pytest
 
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.sim.faults import scenarios
-from dynamo.sim.faults.faults import KINDS
-from dynamo.sim.faults.ring_changes import RING_KINDS
-from dynamo.sim.faults.scenarios import PARTITIONS, PRIORITY_SHARES, SCENARIOS, choose_scenario
-from dynamo.sim.run import has_ring_changes, is_hints_only, plan
-from dynamo.sim.world.plan import PlanBuilder, PlanParameters
-from dynamo.sim.world.world import World
+from sim.faults import scenarios
+from sim.faults.faults import KINDS
+from sim.faults.ring_changes import RING_KINDS
+from sim.faults.scenarios import PARTITIONS, PRIORITY_SHARES, SCENARIOS, choose_scenario
+from sim.run import has_ring_changes, is_hints_only, plan
+from sim.world.plan import PlanBuilder, PlanParameters
+from sim.world.world import World
 from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dynamo.kernel.replica.read_dependencies import RESTART_WAIT_S
-from dynamo.sim.clients.http_client import request_bytes
+from sim.clients.http_client import request_bytes
 from tests.support.machine_fleet import MachineFleet
 
 pytestmark = pytest.mark.long

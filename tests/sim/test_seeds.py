@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.sim import run as running
-from dynamo.sim.report import SeedBatchReport
+from sim import run as running
+from sim.report import SeedBatchReport
 from tests.support.random_seeds import limit_seeds, repetition
 
 ROOT = Path(__file__).parents[2]
@@ -93,7 +93,7 @@ def report_sample() -> str:
 
 def report_two_hours() -> str:
     done = subprocess.run(
-        [sys.executable, "-m", "dynamo.sim", "--replication", "--seeds", str(ALL)],
+        [sys.executable, "-m", "sim", "--replication", "--seeds", str(ALL)],
         cwd=ROOT,
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         capture_output=True,

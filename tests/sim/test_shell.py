@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.sim.shell import Cluster, RequestFailed
+from sim.shell import Cluster, RequestFailed
 from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]

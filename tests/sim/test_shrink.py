@@ -7,14 +7,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.sim.shrink import (
+from sim.shrink import (
     PlanShrinker,
     failing_subsets,
     format_plan,
     plan_from_json,
     plan_to_json,
 )
-from dynamo.sim.world.plan import Operation, Plan, PlannedFault
+from sim.world.plan import Operation, Plan, PlannedFault
 from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]

@@ -4,7 +4,7 @@ import pytest
 
 from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker
 from dynamo.ops.problems.rules.speed_rules import SLOWNESS_CODES
-from dynamo.sim.shell import Cluster
+from sim.shell import Cluster
 
 pytestmark = pytest.mark.long
 

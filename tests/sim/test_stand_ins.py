@@ -7,14 +7,14 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from dynamo.cli_support.session import Session
+from dynamo.cli.support.session import Session
 from dynamo.client.login import NO_LOGIN
 from dynamo.client.node_client import Timing
 from dynamo.errors import NotReady
 from dynamo.http.request import Request
-from dynamo.kernel.model.merged_settings import read_settings
-from dynamo.kernel.model.store_meeting import REPLACEMENT_S
-from dynamo.sim.clients.http_client import request_bytes
+from dynamo.kernel.model.merging.merged_settings import read_settings
+from dynamo.kernel.model.merging.store_meeting import REPLACEMENT_S
+from sim.clients.http_client import request_bytes
 from tests.sim.separate_stores import (
     ALL,
     TRIAL,

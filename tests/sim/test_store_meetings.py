@@ -5,9 +5,9 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from dynamo.kernel.model.store_precedence import JOINING_S
-from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.world.world import World
+from dynamo.kernel.model.merging.store_precedence import JOINING_S
+from sim.clients.http_client import request_bytes
+from sim.world.world import World
 from tests.sim.separate_stores import (
     ALL,
     TRIAL,

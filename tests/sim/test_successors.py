@@ -4,10 +4,10 @@ from collections.abc import Collection
 
 import pytest
 
-from dynamo.sim.combined.client import INLINE_BYTES
-from dynamo.sim.combined.durability import CONFIRMATION_S
-from dynamo.sim.combined.ledger import Excuse, Write
-from dynamo.sim.combined.plan import CHUNK_BYTES
+from sim.combined.client import INLINE_BYTES
+from sim.combined.durability import CONFIRMATION_S
+from sim.combined.ledger import Excuse, Write
+from sim.combined.plan import CHUNK_BYTES
 from tests.mutants.of_mistakes import CODED
 from tests.sim.manual_run import ManualRun
 from tests.support.random_seeds import self_test

@@ -5,8 +5,8 @@ import pytest
 
 from dynamo.kernel.redundancy.availability import AvailabilityCache
 from dynamo.kernel.redundancy.rules.participants import Impairment
-from dynamo.sim.combined import tolerance_check
-from dynamo.sim.run import run
+from sim.combined import tolerance_check
+from sim.run import run
 from tests.mutants.operator_scripts import PLAIN, make_script
 from tests.support.random_seeds import self_test
 

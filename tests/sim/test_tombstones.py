@@ -14,7 +14,7 @@ from dynamo.kernel.storage.records import tombstone_index
 from dynamo.kernel.storage.records.record_rows import decode_stored
 from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.standing import Standing
-from dynamo.sim.world.world import World
+from sim.world.world import World
 from tests.support.cluster import Body
 from tests.support.messages import decode_ops
 from tests.support.random_seeds import make_seeds

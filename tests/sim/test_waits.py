@@ -4,7 +4,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import DynamoError
-from dynamo.sim.world.world import World
+from sim.world.world import World
 from tests.sim.test_lost_disk import Bodies, fill, lose, refilling, world_of
 from tests.support.simulated import finish, finish_all, put, reading
 

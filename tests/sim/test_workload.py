@@ -6,9 +6,9 @@ from random import Random
 import pytest
 
 from dynamo.kernel.model.names import check_bucket, check_key
-from dynamo.sim.clients import races
-from dynamo.sim.clients.operations import OPERATIONS
-from dynamo.sim.clients.workload import (
+from sim.clients import races
+from sim.clients.operations import OPERATIONS
+from sim.clients.workload import (
     BUCKETS,
     CHURN_BUCKETS,
     KINDS,
@@ -16,9 +16,9 @@ from dynamo.sim.clients.workload import (
     draw_workload,
     is_causal_key,
 )
-from dynamo.sim.faults.faults import draw_bit_flip_partitions
-from dynamo.sim.run import plan, plan_with_retries
-from dynamo.sim.world.plan import UNTIL_END_S, Operation, PlannedFault, PlanParameters
+from sim.faults.faults import draw_bit_flip_partitions
+from sim.run import plan, plan_with_retries
+from sim.world.plan import UNTIL_END_S, Operation, PlannedFault, PlanParameters
 from tests.support.random_seeds import self_test
 
 pytestmark = [pytest.mark.long, self_test]

@@ -21,7 +21,7 @@ from pathlib import Path
 
 from twisted.internet.task import deferLater, react
 
-from dynamo.features.s3.commands.connect import BALANCERS
+from dynamo.cli.commands.connect import BALANCERS
 from tests.support.balancer_load import Load
 from tests.support.balancers import BalancedCluster, find_program
 from tests.support.processes import TWISTD, Process, reactor

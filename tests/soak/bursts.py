@@ -16,7 +16,7 @@ from time import monotonic
 from twisted.internet.task import react
 
 from bench.harness.own_errors import name_own_error, raise_file_limit
-from dynamo.features.s3.commands.connect import BALANCERS
+from dynamo.cli.commands.connect import BALANCERS
 from tests.support.balancers import KEY, BalancedCluster, find_program
 
 OBJECTS = "/v1/buckets/docs/objects"

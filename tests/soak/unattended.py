@@ -27,7 +27,7 @@ from twisted.internet.task import deferLater, react
 
 from bench.harness.clusters import scratch_folder
 from bench.harness.report import format_table, make_parser, publish, say
-from dynamo.features.s3.commands.connect import BALANCERS
+from dynamo.cli.commands.connect import BALANCERS
 from tests.soak.disks import mount_image, mount_new, pull
 from tests.support.balancers import BalancedCluster, find_program
 from tests.support.checked_load import SIZES, CheckedLoad

@@ -8,7 +8,7 @@ from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.row_codec import STATE
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 
 JOB_MS = 1_000_000
 """The time between two CI jobs."""

@@ -15,9 +15,9 @@ from typing import Any
 
 import pytest
 
+from dynamo.cli.balancers.upstreams import Upstream, Upstreams
+from dynamo.cli.commands.connect import BALANCERS
 from dynamo.config.client_certificates import derive_client_ca_pems, issue_server_certificate
-from dynamo.features.s3.commands.balancers.upstreams import Upstream, Upstreams
-from dynamo.features.s3.commands.connect import BALANCERS
 from tests.support.fork_server import die_with_parent
 from tests.support.processes import START_S, Client, Cluster, free_ports, merge_settings, until
 

@@ -6,7 +6,7 @@ from dynamo.kernel.model.formats.entries import (
     ACCESS_KEY_PREFIX,
 )
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
-from dynamo.kernel.model.table_merge import ClusterTable, Merge, plan_table_merge
+from dynamo.kernel.model.merging.table_merge import ClusterTable, Merge, plan_table_merge
 
 KEY = ACCESS_KEY_PREFIX + "root"
 REAL_MS = 1000

@@ -26,6 +26,8 @@ def list_changed_files(commit: str) -> list[str]:
 def find_tests(file: str) -> list[Path]:
     """Return the nearest folder of tests that mirrors a file. For shared code that is all tests."""
     top, *parts = Path(file).parts
+    if top == "sim":
+        return [TESTS / top]
     if top not in ("dynamo", "tests") or parts[0] == "soak":
         return list(TESTS.glob("test_*.py"))
     mirror = TESTS.joinpath(*parts)

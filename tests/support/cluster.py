@@ -36,11 +36,11 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.repair.tombstone_collector import TombstoneCollector
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.sim.world.network import Link as Path
-from dynamo.sim.world.network import Network
-from dynamo.sim.world.reactor import Reactor
-from dynamo.sim.world.schedule import VirtualTimeScheduler, WallClock
-from dynamo.sim.world.trace import TraceRecorder
+from sim.world.network import Link as Path
+from sim.world.network import Network
+from sim.world.reactor import Reactor
+from sim.world.schedule import VirtualTimeScheduler, WallClock
+from sim.world.trace import TraceRecorder
 from tests.support.cluster_node import Drive, TestNode
 from tests.support.links import Link
 

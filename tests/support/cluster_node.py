@@ -35,10 +35,10 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.peer_messages import BucketList, BucketsReply
 from dynamo.kernel.wire.protocol import SPEAKS, UNKNOWN
 from dynamo.runtime.memory_budget import MemoryBudget
-from dynamo.sim.world.memory_engine import MemoryEngine
-from dynamo.sim.world.network import Machine
-from dynamo.sim.world.open_node import InspectableNode
-from dynamo.sim.world.reactor import Reactor
+from sim.world.memory_engine import MemoryEngine
+from sim.world.network import Machine
+from sim.world.open_node import InspectableNode
+from sim.world.reactor import Reactor
 from tests.support.links import FarPeer
 from tests.support.memory_chunks import MemoryChunks
 

@@ -11,13 +11,13 @@ from click.testing import CliRunner, Result
 from urllib3 import HTTPResponse
 
 from dynamo.cli.root import root
-from dynamo.cli_support.session import Session
+from dynamo.cli.support.session import Session
 from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import Timing
 from dynamo.client.transport import ConnectionPools, StreamedResponse
-from dynamo.sim.clients.http_client import Response, request_bytes
-from dynamo.sim.shell import Cluster
-from dynamo.sim.world.world import API_PORT
+from sim.clients.http_client import Response, request_bytes
+from sim.shell import Cluster
+from sim.world.world import API_PORT
 
 PARTITIONS = 16
 SECRET = "a secret that is long enough for all nodes of a test"
@@ -37,8 +37,8 @@ class CommandedCluster(Cluster):
         session.node = f"{host.machine.ip}:{API_PORT}"
         with (
             patch.object(ConnectionPools, "send", self._send),
-            patch("dynamo.cli_support.threads.CONCURRENT_CALLS", 1),
-            patch("dynamo.cli_support.session.member_cache_file", lambda: None),
+            patch("dynamo.cli.support.threads.CONCURRENT_CALLS", 1),
+            patch("dynamo.cli.support.session.member_cache_file", lambda: None),
             patch("dynamo.cli.commands.doctor.exists", lambda path, if_unknown: False),
         ):
             result = CliRunner().invoke(

@@ -21,7 +21,7 @@ from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.recount import ReferenceRecounter
 from dynamo.runtime.worker_threads import Executor, run_inline
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.support.memory_chunks import MemoryChunks
 from tests.support.receipts import drop_delivered_hints
 

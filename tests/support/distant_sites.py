@@ -13,9 +13,9 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from dynamo.runtime.outcomes import gather_results
-from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
-from dynamo.sim.world.reactor import Reactor
-from dynamo.sim.world.world import S3_PORT, World
+from sim.clients.http_client import HttpClient, Response, request_bytes
+from sim.world.reactor import Reactor
+from sim.world.world import S3_PORT, World
 
 KIB, MIB = 1024, 1024 * 1024
 BYTES_PER_S = 1.25e9

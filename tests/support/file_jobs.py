@@ -10,7 +10,7 @@ import attrs
 from blake3 import blake3
 
 from dynamo.cli.root import CommandFailed, root
-from dynamo.cli_support.session import Session
+from dynamo.cli.support.session import Session
 from dynamo.client import Client, Failure
 from dynamo.client.node_list import NodeList
 from dynamo.client.upload_limits import MIB

@@ -19,7 +19,7 @@ OTHER_FORMATS = (
     # Its messages go only between processes of one release.
     "dynamo.features.multicore.forwarding.connection",
     # It reads MinIO's format.
-    "dynamo.features.migration.rules.inspection",
+    "dynamo.cli.migrate.rules.inspection",
 )
 FIRST_BYTES = {
     "context_token": ("dynamo.kernel.wire.context_token", "FORMAT"),

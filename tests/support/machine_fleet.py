@@ -6,12 +6,12 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.kernel.membership.membership import Membership
-from dynamo.sim.clients import requests
-from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
-from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
-from dynamo.sim.world.disk import DriveSnapshot
-from dynamo.sim.world.reactor import Reactor
-from dynamo.sim.world.world import World
+from sim.clients import requests
+from sim.clients.erasure_coding import CHUNK_BYTES
+from sim.clients.http_client import HttpClient, Response, request_bytes
+from sim.world.disk import DriveSnapshot
+from sim.world.reactor import Reactor
+from sim.world.world import World
 
 WAIT_TIMEOUT_S = 120.0
 REQUEST_TIMEOUT_S = 15.0

@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 from dynamo.errors import MissingChunks, StorageFull
 from dynamo.kernel.storage.disk.chunks import IN_QUARANTINE, ChunkSize, digest_of, verify_digest
 from dynamo.runtime.worker_threads import Executor, run_inline
-from dynamo.sim.world.disk_chunks import count_leading_empty
+from sim.world.disk_chunks import count_leading_empty
 
 
 class MemoryChunks:

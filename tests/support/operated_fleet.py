@@ -4,8 +4,8 @@ import json
 from collections.abc import Iterable
 from hashlib import shake_128
 
-from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
-from dynamo.sim.clients.http_client import request_bytes
+from sim.clients.erasure_coding import CHUNK_BYTES
+from sim.clients.http_client import request_bytes
 from tests.support.commanded_cluster import CommandedCluster
 from tests.support.rebuild_fleet import RebuildScenarioCluster
 

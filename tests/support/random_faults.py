@@ -130,7 +130,7 @@ class Story:
                 link.drop = link.jitter = 0.0
             cluster.heal(name)
 
-    # Checks. The numbers I1 to I11 are those of `dynamo.sim.oracle.INVARIANTS`.
+    # Checks. The numbers I1 to I11 are those of `sim.oracle.INVARIANTS`.
 
     def _check_phantoms(self, key: str, shown: frozenset[bytes]) -> None:
         """Check I2: each version that a client reads was submitted for that key."""

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from dynamo.kernel.hosts import host_of, is_first, process_index_of
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.records import set_aside
-from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
-from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.world.monitored_disk import MonitoredDrive
-from dynamo.sim.world.reactor import ThreadScheduler
-from dynamo.sim.world.world import World
+from sim.clients.erasure_coding import CHUNK_BYTES
+from sim.clients.http_client import request_bytes
+from sim.world.monitored_disk import MonitoredDrive
+from sim.world.reactor import ThreadScheduler
+from sim.world.world import World
 from tests.support.machine_fleet import MachineFleet
 
 CLUSTER = {"partitions": 8, "secret": "a secret that is long enough for all simulated nodes"}

@@ -9,8 +9,8 @@ import attrs
 from httptools import HttpRequestParser
 from twisted.internet.protocol import Factory, Protocol
 
-from dynamo.sim.world.network import Network
-from dynamo.sim.world.reactor import Reactor
+from sim.world.network import Network
+from sim.world.reactor import Reactor
 
 IP, PORT = "10.0.2.1", 8080
 URL = f"http://{IP}:{PORT}/hook?key=hidden"

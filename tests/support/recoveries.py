@@ -8,7 +8,7 @@ from typing import NamedTuple
 from unittest import mock
 
 from dynamo.kernel.storage.records import purge_journal, record_rows, row_keys
-from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
+from sim.clients.erasure_coding import CHUNK_BYTES
 from tests.support.machine_fleet import MachineFleet, ScenarioFailure
 
 ALL = (1, 2, 3)

@@ -15,8 +15,8 @@ from xml.sax.saxutils import escape
 
 import attrs
 
-from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
-from dynamo.sim.world.reactor import Reactor
+from sim.clients.http_client import HttpClient, Response, request_bytes
+from sim.world.reactor import Reactor
 from tests.support.cluster import API_PORT, S3_PORT, GossipCluster
 from tests.support.http import Client
 

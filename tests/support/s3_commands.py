@@ -12,12 +12,12 @@ from click.testing import CliRunner, Result
 from urllib3 import HTTPResponse
 
 from dynamo.cli.root import root
-from dynamo.cli_support.session import Session
+from dynamo.cli.support.session import Session
 from dynamo.client.login import NO_LOGIN
 from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import Timing
 from dynamo.client.transport import ConnectionPools, StreamedResponse
-from dynamo.sim.clients.http_client import Response
+from sim.clients.http_client import Response
 from tests.support.cluster import API_PORT, S3_PORT
 from tests.support.s3 import ADMIN, LOOPBACK, PATIENCE_S, WITH_KEYS, Answer, S3Cluster, request_of
 
@@ -99,7 +99,7 @@ def run_command(
     """Run a command line whose requests go to `send` in place of the network."""
     with (
         patch.object(ConnectionPools, "send", staticmethod(send)),
-        patch("dynamo.cli_support.session.member_cache_file", lambda: None),
+        patch("dynamo.cli.support.session.member_cache_file", lambda: None),
     ):
         return CliRunner(env=variables).invoke(
             root, shlex.split(line), stdin, obj=session, catch_exceptions=False

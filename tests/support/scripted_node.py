@@ -21,7 +21,7 @@ from click.testing import CliRunner, Result
 
 from dynamo import __version__
 from dynamo.cli.root import root
-from dynamo.cli_support.session import Session
+from dynamo.cli.support.session import Session
 from dynamo.client.node_client import Timing, quote_segment
 from tests.support.cluster import API_PORT
 from tests.support.s3 import S3Cluster

@@ -10,9 +10,9 @@ from urllib.parse import parse_qsl
 
 import msgspec
 
+from dynamo.cli.migrate.engine.target import with_crc
 from dynamo.features.backup.rules import protocol
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
-from dynamo.features.migration.engine.target import with_crc
 from dynamo.features.migration.rules import protocol as migration
 from dynamo.features.migration.rules.state import SourceIdentity
 from dynamo.features.record_transfer.rules.protocol import (
@@ -29,8 +29,8 @@ from dynamo.features.record_transfer.rules.protocol import (
 )
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.model.merge_conflicts import NO_FACTS, combine_buckets
-from dynamo.kernel.model.merged_settings import write_settings
+from dynamo.kernel.model.merging.merge_conflicts import NO_FACTS, combine_buckets
+from dynamo.kernel.model.merging.merged_settings import write_settings
 from dynamo.kernel.wire.node_info import DiskSpace
 from tests.support.cluster import Body
 from tests.support.issuer import URL, FakeIssuer, make_token

@@ -1,4 +1,4 @@
-"""Work for the child processes of `dynamo.sim.seed_workers`.
+"""Work for the child processes of `sim.seed_workers`.
 
 The children import this module. It imports nothing, so that they start at once.
 """

@@ -13,10 +13,10 @@ from contextlib import suppress
 from twisted.internet.protocol import ClientFactory, Protocol
 
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.sim.clients import requests
-from dynamo.sim.shell import Cluster
-from dynamo.sim.world.reactor import Reactor
-from dynamo.sim.world.world import API_PORT
+from sim.clients import requests
+from sim.shell import Cluster
+from sim.world.reactor import Reactor
+from sim.world.world import API_PORT
 
 PARTITIONS = 64
 STEP_S = 0.01

@@ -12,10 +12,10 @@ from twisted.internet.task import Clock
 
 from dynamo.kernel.storage.disk.changed_rows import RowBeforeImages
 from dynamo.kernel.storage.disk.engine import Job, LeafPageRun, TouchedPages
-from dynamo.sim.world.disk import LATENCY_S, SimDisk, SimulatedDrive
-from dynamo.sim.world.disk_chunks import SimChunkFileSystem, SimChunkStore
-from dynamo.sim.world.disk_timing import DiskLatencyModel, DiskThreadScheduler
-from dynamo.sim.world.memory_tables import StoreView
+from sim.world.disk import LATENCY_S, SimDisk, SimulatedDrive
+from sim.world.disk_chunks import SimChunkFileSystem, SimChunkStore
+from sim.world.disk_timing import DiskLatencyModel, DiskThreadScheduler
+from sim.world.memory_tables import StoreView
 from tests.support.disk import now
 
 

@@ -5,11 +5,11 @@ from typing import Any
 from twisted.internet.protocol import ClientFactory, DatagramProtocol, Protocol
 
 from dynamo.kernel.ring.layout.layout import NONE, Layout
-from dynamo.sim.faults.faults import FaultInjector
-from dynamo.sim.world.network import Machine
-from dynamo.sim.world.plan import PlannedFault
-from dynamo.sim.world.reactor import Reactor
-from dynamo.sim.world.world import World
+from sim.faults.faults import FaultInjector
+from sim.world.network import Machine
+from sim.world.plan import PlannedFault
+from sim.world.reactor import Reactor
+from sim.world.world import World
 
 UDP_PORT, TCP_PORT = 9001, 9002
 

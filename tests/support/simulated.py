@@ -1,6 +1,6 @@
-"""Simulated clusters for tests (`dynamo.sim.world`), with requests straight to their coordinators.
+"""Simulated clusters for tests (`sim.world`), with requests straight to their coordinators.
 
-`dynamo.sim.shell.Cluster` has the same nodes, but sends its requests over HTTP.
+`sim.shell.Cluster` has the same nodes, but sends its requests over HTTP.
 """
 
 from collections.abc import Coroutine, Iterable
@@ -11,8 +11,8 @@ from twisted.python.failure import Failure
 
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.sim.world.network import Link
-from dynamo.sim.world.world import World
+from sim.world.network import Link
+from sim.world.world import World
 from tests.support.cluster import Body
 
 BUCKET = "b"

@@ -7,7 +7,7 @@ from io import BytesIO
 from typing import Any
 from urllib.parse import quote
 
-from dynamo.sim.clients.http_client import HttpClient
+from sim.clients.http_client import HttpClient
 from tests.support.cluster import API_PORT, S3_PORT, GossipCluster
 from tests.support.cluster_node import Drive
 from tests.support.http import Client

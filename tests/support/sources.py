@@ -5,8 +5,8 @@ from functools import cache
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-MODULES = sorted((ROOT / "dynamo").rglob("*.py"))
-"""The modules of the node."""
+MODULES = sorted(path for top in ("dynamo", "sim") for path in (ROOT / top).rglob("*.py"))
+"""The modules of the node, the command and the simulator."""
 
 Definition = ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef
 

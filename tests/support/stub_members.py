@@ -18,7 +18,7 @@ from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord
 from dynamo.kernel.membership.directory_history import DirectoryHistory, read_history
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState
-from dynamo.kernel.model.store_precedence import SeedHistory
+from dynamo.kernel.model.merging.store_precedence import SeedHistory
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring, RingMember

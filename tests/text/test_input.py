@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.cli_support import option_types
+from dynamo.cli.apply.rules.declaration import parse_declaration
+from dynamo.cli.apply.rules.yaml_tree import FileError
+from dynamo.cli.support import option_types
 from dynamo.errors import BadRequest
-from dynamo.features.apply.rules.declaration import parse_declaration
-from dynamo.features.apply.rules.yaml_tree import FileError
 from dynamo.features.object_lock.periods import read_end
 from dynamo.rest.json_body import decode_body
 from dynamo.text import phrases

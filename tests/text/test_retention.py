@@ -4,7 +4,7 @@ import pytest
 from click.testing import CliRunner
 
 from dynamo.cli.root import root
-from dynamo.cli_support.option_types import RETENTION
+from dynamo.cli.support.option_types import RETENTION
 from dynamo.text.quantities import read_days
 
 

@@ -10,14 +10,16 @@ from typing import Any
 import click
 
 from dynamo.cli import deleted_buckets
+from dynamo.cli import erasure_coding as codes
 from dynamo.cli.bucket_requests import fetch_properties, fetch_settings
 from dynamo.cli.bucket_settings import describe_settings
-from dynamo.cli_support.change_warnings import print_warnings
-from dynamo.cli_support.command_aliases import AliasGroup
-from dynamo.cli_support.option_types import COUNT, DAYS, SIZE
-from dynamo.cli_support.partial_lists import is_partial, note_partial_buckets
-from dynamo.cli_support.path_arguments import STORED_PATH
-from dynamo.cli_support.session import (
+from dynamo.cli.commands.bucket_settle import settle
+from dynamo.cli.support.change_warnings import print_warnings
+from dynamo.cli.support.command_aliases import AliasGroup
+from dynamo.cli.support.option_types import COUNT, DAYS, SIZE
+from dynamo.cli.support.partial_lists import is_partial, note_partial_buckets
+from dynamo.cli.support.path_arguments import STORED_PATH
+from dynamo.cli.support.session import (
     Session,
     confirm,
     confirm_or_warn,
@@ -25,13 +27,11 @@ from dynamo.cli_support.session import (
     with_cluster,
     with_yes_option,
 )
-from dynamo.cli_support.terminal import print_table, print_text
+from dynamo.cli.support.terminal import print_table, print_text
+from dynamo.cli.version_retention import list_earlier_expiries
 from dynamo.client.failure import Failure
 from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import NodeClient, quote_segment
-from dynamo.features.erasure_coding import cli_output as codes
-from dynamo.features.lifecycle.retention import list_earlier_expiries
-from dynamo.features.merge_conflicts.command import settle
 from dynamo.text.bucket_kinds import (
     S3_NAME_RULE,
     S3_PROPERTIES,

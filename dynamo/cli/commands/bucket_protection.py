@@ -8,24 +8,24 @@ import click
 
 from dynamo.cli.bucket_requests import fetch_settings
 from dynamo.cli.bucket_settings import describe_cors_rule
-from dynamo.cli_support.change_warnings import print_warnings
-from dynamo.cli_support.option_types import QuantityType
-from dynamo.cli_support.path_arguments import BUCKET_NAME
-from dynamo.cli_support.session import (
+from dynamo.cli.keys.key_lookup import warn_if_open
+from dynamo.cli.keys.key_policy import read_policy_file
+from dynamo.cli.keys.service_account_rules import append_account, read_service_account
+from dynamo.cli.keys.service_accounts import warn_of_partial_denials
+from dynamo.cli.locks.confirmation import confirm_default_retention, with_mode_option
+from dynamo.cli.support.change_warnings import print_warnings
+from dynamo.cli.support.option_types import QuantityType
+from dynamo.cli.support.path_arguments import BUCKET_NAME
+from dynamo.cli.support.session import (
     Session,
     confirm_or_warn,
     warn,
     with_cluster,
     with_yes_option,
 )
-from dynamo.cli_support.terminal import print_text
+from dynamo.cli.support.terminal import print_text
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.node_client import NodeClient, quote_segment
-from dynamo.features.access.commands.key_lookup import warn_if_open
-from dynamo.features.access.commands.key_policy import read_policy_file
-from dynamo.features.access.commands.service_accounts import warn_of_partial_denials
-from dynamo.features.access.rules.service_accounts import append_account, read_service_account
-from dynamo.features.object_lock.confirmation import confirm_default_retention, with_mode_option
 from dynamo.features.object_lock.periods import format_default_retention, read_period
 from dynamo.text.phrases import escape_control_chars, format_access_key
 from dynamo.text.urls import normalize_origin

@@ -2,9 +2,9 @@
 
 import click
 
-from dynamo.cli_support.local_target import download_to_sink, open_stream
-from dynamo.cli_support.path_arguments import STORED_PATH, parse_file_path
-from dynamo.cli_support.session import Session, with_cluster
+from dynamo.cli.support.local_target import download_to_sink, open_stream
+from dynamo.cli.support.path_arguments import STORED_PATH, parse_file_path
+from dynamo.cli.support.session import Session, with_cluster
 
 
 @click.command()

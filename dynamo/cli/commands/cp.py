@@ -11,9 +11,9 @@ from dynamo.cli.copying.local_upload import UploadMessages, report_unfinished_up
 from dynamo.cli.copying.options import JobOptions, with_folder_options, with_no_clobber
 from dynamo.cli.copying.plan import Plan, parse_copy_path
 from dynamo.cli.path_lookup import resolve_path
-from dynamo.cli_support.option_types import SIZE
-from dynamo.cli_support.path_arguments import ANY_PATH
-from dynamo.cli_support.session import Session, warn, with_cluster, with_yes_option
+from dynamo.cli.support.option_types import SIZE
+from dynamo.cli.support.path_arguments import ANY_PATH
+from dynamo.cli.support.session import Session, warn, with_cluster, with_yes_option
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath

@@ -21,10 +21,10 @@ from dynamo.cli.host_checks import (
 )
 from dynamo.cli.rollback import check_rollback, has_mixed_releases
 from dynamo.cli.setup.unit import DEFAULT_CONF
+from dynamo.cli.support.session import Session, with_cluster
+from dynamo.cli.support.terminal import STYLES, print_text
 from dynamo.cli.upgrade_steps import check_upgrade, list_older_nodes
 from dynamo.cli.verdict import fetch_verdict
-from dynamo.cli_support.session import Session, with_cluster
-from dynamo.cli_support.terminal import STYLES, print_text
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.network_errors import Unreachable
 from dynamo.client.node_client import NodeClient

@@ -8,17 +8,17 @@ from typing import Any
 import click
 
 from dynamo.cli.path_lookup import resolve_final_dot, warn_of_unchecked_file
-from dynamo.cli.unfinished_uploads import find_uploads, measure_upload
-from dynamo.cli_support.partial_lists import is_partial, note_partial_buckets
-from dynamo.cli_support.path_arguments import (
+from dynamo.cli.support.partial_lists import is_partial, note_partial_buckets
+from dynamo.cli.support.path_arguments import (
     STORED_PATH,
     find_file,
     list_folder,
     not_found_error,
     parse_path,
 )
-from dynamo.cli_support.session import Session, warn, with_cluster
-from dynamo.cli_support.terminal import ProgressBar, print_table
+from dynamo.cli.support.session import Session, warn, with_cluster
+from dynamo.cli.support.terminal import ProgressBar, print_table
+from dynamo.cli.unfinished_uploads import find_uploads, measure_upload
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import click
 
-from dynamo.cli_support.session import Session
+from dynamo.cli.support.session import Session
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.login import (
     Login,

@@ -10,7 +10,7 @@ from dynamo.cli.path_lookup import (
     warn_of_unchecked_file,
     warn_of_unchecked_folder,
 )
-from dynamo.cli_support.path_arguments import (
+from dynamo.cli.support.path_arguments import (
     SCHEME,
     STORED_PATH,
     Probe,
@@ -18,7 +18,7 @@ from dynamo.cli_support.path_arguments import (
     not_found_error,
     parse_path,
 )
-from dynamo.cli_support.session import Session, with_cluster
+from dynamo.cli.support.session import Session, with_cluster
 from dynamo.client.failure import Failure
 from dynamo.client.paths import StoredPath, list_pages
 from dynamo.text.phrases import escape_control_chars, format_count, render_local_time, render_size

@@ -8,8 +8,8 @@ from dynamo.cli.copying.move_job import MoveJob
 from dynamo.cli.copying.options import JobOptions, with_folder_options, with_no_clobber
 from dynamo.cli.copying.plan import Plan, parse_copy_path
 from dynamo.cli.copying.sources import CopyPath
-from dynamo.cli_support.path_arguments import ANY_PATH
-from dynamo.cli_support.session import Session, with_cluster, with_yes_option
+from dynamo.cli.support.path_arguments import ANY_PATH
+from dynamo.cli.support.session import Session, with_cluster, with_yes_option
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.text.phrases import escape_control_chars
 

@@ -6,15 +6,15 @@ from typing import Any
 
 import click
 
+from dynamo.cli.erasure_coding import describe_pending_fragments, fetch_codes
 from dynamo.cli.health import describe_hold, describe_paused_transfers, describe_ring_change
-from dynamo.cli_support.command_aliases import AliasGroup
-from dynamo.cli_support.completion import complete_member
-from dynamo.cli_support.roster import find_node, is_evicted, require_reachable
-from dynamo.cli_support.session import Session, confirm, warn, with_cluster, with_yes_option
-from dynamo.cli_support.terminal import ProgressBar
+from dynamo.cli.support.command_aliases import AliasGroup
+from dynamo.cli.support.completion import complete_member
+from dynamo.cli.support.roster import find_node, is_evicted, require_reachable
+from dynamo.cli.support.session import Session, confirm, warn, with_cluster, with_yes_option
+from dynamo.cli.support.terminal import ProgressBar
 from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_WARNING, Failure
 from dynamo.client.node_client import NodeAnswer, NodeClient, quote_segment
-from dynamo.features.erasure_coding.cli_output import describe_pending_fragments, fetch_codes
 from dynamo.text.phrases import (
     escape_control_chars,
     format_count,

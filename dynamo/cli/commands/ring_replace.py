@@ -8,9 +8,9 @@ import click
 
 from dynamo.cli.commands.ring import Json, plan_warnings
 from dynamo.cli.health import processes_of
-from dynamo.cli_support.completion import complete_member
-from dynamo.cli_support.roster import describe_absence, find_node, is_running
-from dynamo.cli_support.session import Session, warn, with_cluster
+from dynamo.cli.support.completion import complete_member
+from dynamo.cli.support.roster import describe_absence, find_node, is_running
+from dynamo.cli.support.session import Session, warn, with_cluster
 from dynamo.client.failure import Failure
 from dynamo.text.phrases import escape_control_chars, render_names, render_size
 

@@ -8,8 +8,8 @@ from dynamo.cli.copying.options import JobOptions, with_folder_options
 from dynamo.cli.removal.files import Removal
 from dynamo.cli.removal.old_versions import OldVersionRemoval
 from dynamo.cli.removal.versions import remove_version
-from dynamo.cli_support.path_arguments import STORED_PATH, parse_file_path, parse_path
-from dynamo.cli_support.session import Session, with_cluster, with_yes_option
+from dynamo.cli.support.path_arguments import STORED_PATH, parse_file_path, parse_path
+from dynamo.cli.support.session import Session, with_cluster, with_yes_option
 
 
 @click.command()

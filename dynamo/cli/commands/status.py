@@ -7,8 +7,12 @@ from typing import Any
 
 import click
 
+from dynamo.cli.backup.status_line import describe_last_backup
 from dynamo.cli.capacity import capacity_lines
 from dynamo.cli.deleted_buckets import fetch_deleted, print_deleted
+from dynamo.cli.deliveries.status_table import print_deliveries
+from dynamo.cli.disks.status_table import list_disks, print_disks
+from dynamo.cli.erasure_coding import fetch_codes, print_codes
 from dynamo.cli.health import (
     DISK_STATES,
     SLOW_STATES,
@@ -22,15 +26,11 @@ from dynamo.cli.health import (
     processes_of,
     state_label,
 )
-from dynamo.cli_support.roster import is_evicted, is_in_ring, is_running, list_absent_evicted
-from dynamo.cli_support.session import Session, with_cluster
-from dynamo.cli_support.terminal import STYLES, print_table, print_text
-from dynamo.cli_support.threads import run_calls
+from dynamo.cli.support.roster import is_evicted, is_in_ring, is_running, list_absent_evicted
+from dynamo.cli.support.session import Session, with_cluster
+from dynamo.cli.support.terminal import STYLES, print_table, print_text
+from dynamo.cli.support.threads import run_calls
 from dynamo.client.failure import Failure
-from dynamo.features.backup.status_line import describe_last_backup
-from dynamo.features.deliveries.status_table import print_deliveries
-from dynamo.features.disks.status_table import list_disks, print_disks
-from dynamo.features.erasure_coding.cli_output import fetch_codes, print_codes
 from dynamo.text.phrases import (
     MISSING,
     escape_control_chars,

@@ -5,12 +5,12 @@ from datetime import datetime
 
 import click
 
+from dynamo.cli.support.command_aliases import AliasGroup
+from dynamo.cli.support.option_types import RETENTION
+from dynamo.cli.support.path_arguments import STORED_PATH, parse_path
+from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.cli.support.terminal import print_table
 from dynamo.cli.unfinished_uploads import find_uploads, measure_upload
-from dynamo.cli_support.command_aliases import AliasGroup
-from dynamo.cli_support.option_types import RETENTION
-from dynamo.cli_support.path_arguments import STORED_PATH, parse_path
-from dynamo.cli_support.session import Session, confirm, with_cluster, with_yes_option
-from dynamo.cli_support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.text.phrases import format_count, render_local_time, render_names, render_size
 

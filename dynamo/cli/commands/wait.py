@@ -3,10 +3,10 @@
 import click
 
 from dynamo.cli.health import check_cluster
-from dynamo.cli_support.option_types import SECONDS
-from dynamo.cli_support.roster import describe_absence, list_absent_evicted
-from dynamo.cli_support.session import Session, with_cluster
-from dynamo.cli_support.terminal import ProgressBar
+from dynamo.cli.support.option_types import SECONDS
+from dynamo.cli.support.roster import describe_absence, list_absent_evicted
+from dynamo.cli.support.session import Session, with_cluster
+from dynamo.cli.support.terminal import ProgressBar
 from dynamo.client.failure import Failure
 from dynamo.client.node_list import display_url
 from dynamo.text.phrases import escape_control_chars, render_duration

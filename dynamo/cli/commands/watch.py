@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from dynamo.cli_support.session import Session, with_cluster
+from dynamo.cli.support.session import Session, with_cluster
 from dynamo.client.node_client import read_all
 from dynamo.text.phrases import escape_control_chars, render_local_time
 

@@ -5,13 +5,13 @@ from typing import Any
 
 import click
 
-from dynamo.cli_support.path_arguments import STORED_PATH, parse_file_path
-from dynamo.cli_support.session import Session, with_cluster
-from dynamo.cli_support.terminal import print_table
+from dynamo.cli.erasure_coding import print_fragments
+from dynamo.cli.support.path_arguments import STORED_PATH, parse_file_path
+from dynamo.cli.support.session import Session, with_cluster
+from dynamo.cli.support.terminal import print_table
 from dynamo.client.failure import EXIT_CRITICAL, EXIT_NOT_FOUND, EXIT_TEMPFAIL, Failure
 from dynamo.client.node_client import quote_segment
 from dynamo.client.paths import StoredPath
-from dynamo.features.erasure_coding.cli_output import print_fragments
 from dynamo.text.phrases import (
     format_count,
     render_local_time,

@@ -9,7 +9,7 @@ import threading
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext
 
-from dynamo.cli_support.threads import run_in_threads
+from dynamo.cli.support.threads import run_in_threads
 from dynamo.client.node_client import NodeClient
 from dynamo.client.upload_limits import MIB
 

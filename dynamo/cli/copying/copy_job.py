@@ -10,13 +10,13 @@ from dynamo.cli.copying.plan import Item
 from dynamo.cli.copying.report import Outcome
 from dynamo.cli.copying.targets import MAJORITY_READ
 from dynamo.cli.path_lookup import StoredFile, read_file_state
-from dynamo.cli_support.local_target import (
+from dynamo.cli.support.local_target import (
     DownloadDirectory,
     check_download_path,
     download_to_sink,
     open_stream,
 )
-from dynamo.cli_support.session import warn
+from dynamo.cli.support.session import warn
 from dynamo.client.download import Download
 from dynamo.client.failure import Failure
 from dynamo.client.multipart import UploadTarget

@@ -10,8 +10,8 @@ from typing import Any
 from dynamo.cli.copying.concurrency import FileWindow
 from dynamo.cli.copying.plan import Item, Plan
 from dynamo.cli.copying.report import JobReport, Outcome
-from dynamo.cli_support.session import Session, confirm_or_warn, warn
-from dynamo.cli_support.terminal import ProgressBar
+from dynamo.cli.support.session import Session, confirm_or_warn, warn
+from dynamo.cli.support.terminal import ProgressBar
 from dynamo.client.failure import Failure
 from dynamo.client.paths import StoredPath
 from dynamo.client.upload_source import ProgressCallback

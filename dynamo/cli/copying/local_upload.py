@@ -7,7 +7,7 @@ import sys
 
 import click
 
-from dynamo.cli_support.session import warn
+from dynamo.cli.support.session import warn
 from dynamo.client.multipart import UploadTarget
 from dynamo.client.node_client import NodeAnswer
 from dynamo.client.upload import Uploader, UploadObserver

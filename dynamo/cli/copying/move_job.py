@@ -10,8 +10,8 @@ import click
 from dynamo.cli.copying.job import Job, Result
 from dynamo.cli.copying.plan import Item, Plan
 from dynamo.cli.path_lookup import StoredFile, inspect_file, read_file_state
-from dynamo.cli_support.path_arguments import Probe
-from dynamo.cli_support.session import Session, confirm, warn
+from dynamo.cli.support.path_arguments import Probe
+from dynamo.cli.support.session import Session, confirm, warn
 from dynamo.client.failure import Failure
 from dynamo.client.paths import StoredPath
 from dynamo.client.stored_move import require_source_deleted, send_move

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import attrs
 
-from dynamo.cli_support.path_arguments import SCHEME
+from dynamo.cli.support.path_arguments import SCHEME
 
 ALTERNATIVES_MAX = 1000
 

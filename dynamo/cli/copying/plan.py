@@ -25,7 +25,7 @@ from dynamo.cli.path_lookup import (
     resolve_final_dot,
     resolve_target_dots,
 )
-from dynamo.cli_support.path_arguments import Probe, parse_path
+from dynamo.cli.support.path_arguments import Probe, parse_path
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath

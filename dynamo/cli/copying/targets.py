@@ -7,7 +7,7 @@ from urllib.parse import quote, urlencode
 
 from dynamo.cli.copying.listing_cursor import ListingCursor
 from dynamo.cli.path_lookup import StoredFile, has_folder, read_file_state
-from dynamo.cli_support.session import warn
+from dynamo.cli.support.session import warn
 from dynamo.client.failure import EXIT_DENIED, EXIT_USAGE, Failure
 from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import NodeClient

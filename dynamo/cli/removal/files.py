@@ -14,15 +14,15 @@ from dynamo.cli.copying.options import JobOptions
 from dynamo.cli.copying.report import JobReport
 from dynamo.cli.copying.sources import Sources, find_cover
 from dynamo.cli.copying.spool import Spool
+from dynamo.cli.mirrors.listing import read_mirrors_if_allowed
 from dynamo.cli.path_lookup import StoredFile
-from dynamo.cli_support.session import Session, confirm, confirm_or_warn, warn
-from dynamo.cli_support.terminal import ProgressBar
-from dynamo.cli_support.threads import run_in_threads
+from dynamo.cli.support.session import Session, confirm, confirm_or_warn, warn
+from dynamo.cli.support.terminal import ProgressBar
+from dynamo.cli.support.threads import run_in_threads
 from dynamo.client.deletion import BATCH_FILES, delete_files
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
-from dynamo.features.mirrors.commands.listing import read_mirrors_if_allowed
 from dynamo.text.phrases import escape_control_chars, format_count, render_names
 
 COUNTED_MAX = 10_000

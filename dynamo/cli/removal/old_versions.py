@@ -20,9 +20,9 @@ from dynamo.cli.removal.rules import (
     is_locked,
     select_old_versions,
 )
-from dynamo.cli_support.path_arguments import not_found_error
-from dynamo.cli_support.session import Session, confirm, warn
-from dynamo.cli_support.terminal import ProgressBar
+from dynamo.cli.support.path_arguments import not_found_error
+from dynamo.cli.support.session import Session, confirm, warn
+from dynamo.cli.support.terminal import ProgressBar
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.paths import StoredPath
 from dynamo.client.versions import delete_version, list_file_versions, list_versions

@@ -8,8 +8,8 @@ import click
 
 from dynamo.cli.copying.options import JobOptions
 from dynamo.cli.path_lookup import inspect_file
-from dynamo.cli_support.path_arguments import Probe
-from dynamo.cli_support.session import Session, confirm, warn
+from dynamo.cli.support.path_arguments import Probe
+from dynamo.cli.support.session import Session, confirm, warn
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath

@@ -10,7 +10,7 @@ import click
 from dynamo.cli.rollout.nodes import Nodes
 from dynamo.cli.rollout.waiting import Waiter
 from dynamo.cli.root import CommandFailed, root
-from dynamo.cli_support.session import Session
+from dynamo.cli.support.session import Session
 from dynamo.client.failure import EXIT_TEMPFAIL, Failure
 
 READY_TIMEOUT_S = 3600.0

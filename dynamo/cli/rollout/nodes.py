@@ -6,8 +6,8 @@ import attrs
 
 from dynamo.cli.health import check_cluster
 from dynamo.cli.rollout.rules import HealthReport, NodeStatus
+from dynamo.cli.support.session import ReportingNodeList, Session
 from dynamo.cli.verdict import MEMBER_TIMEOUT_S
-from dynamo.cli_support.session import ReportingNodeList, Session
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.login import Login
 from dynamo.client.network_errors import NetworkError

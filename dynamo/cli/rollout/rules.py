@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from dynamo.cli.health import Json, processes_of
 from dynamo.cli.rollout.kubernetes import Pod
-from dynamo.cli_support.roster import is_in_ring, is_running, list_absent_evicted
+from dynamo.cli.support.roster import is_in_ring, is_running, list_absent_evicted
 
 NOT_JOINED_CODES = ("not_joined", "configuration_differs", "cluster_secret_wrong")
 """The readiness problems of a node that serves no client at all."""

@@ -18,8 +18,8 @@ from dynamo.cli.setup.local_node import (
     print_join_command,
 )
 from dynamo.cli.setup.programs import start_command
-from dynamo.cli_support.roster import is_evicted, list_nodes
-from dynamo.cli_support.session import Session, confirm, with_yes_option
+from dynamo.cli.support.roster import is_evicted, list_nodes
+from dynamo.cli.support.session import Session, confirm, with_yes_option
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_list import is_loopback
 from dynamo.runtime.paths import exists

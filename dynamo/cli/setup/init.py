@@ -20,7 +20,7 @@ from dynamo.cli.setup.address import (
 from dynamo.cli.setup.local_node import CONF_NAME, SECRET_VARIABLE, remember_conf
 from dynamo.cli.setup.programs import run_node, start_command
 from dynamo.cli.setup.unit import processes_option
-from dynamo.cli_support.session import warn
+from dynamo.cli.support.session import warn
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.login import read_piped_line
 from dynamo.client.node_list import is_loopback

@@ -9,7 +9,7 @@ from pathlib import Path
 from shlex import quote
 from typing import NamedTuple
 
-from dynamo.cli_support.session import warn
+from dynamo.cli.support.session import warn
 from dynamo.runtime.paths import exists
 from dynamo.runtime.systemd_service import read_service_variables
 

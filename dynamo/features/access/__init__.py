@@ -31,5 +31,4 @@ and grants are stored in the kernel's replicated bucket table.
     token_delivery    sends a new admin token to all members (`messages`)
     openapi           the security schemes in `/openapi.json`
     rules/            signatures, grants, ACLs and policies, without I/O
-    commands/         `dynamo key`, `dynamo token` and `dynamo link`
 """

@@ -7,5 +7,4 @@ The kernel keeps them (`dynamo.kernel.storage.records.set_aside`). Any node answ
     rules     whether a version may return, and where it is ordered
     restore   writes files back into their buckets
     api       the routes below `/v1/aside`
-    command   the subcommands
 """

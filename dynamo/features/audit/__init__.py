@@ -15,5 +15,4 @@ Each process logs its own requests through the `Audit` extension point. Searches
     coverage_tracker  derives that from the kernel's state
     messages          the peer search request
     api               `GET /v1/audit`, and the same for one bucket
-    command           `dynamo audit`
 """

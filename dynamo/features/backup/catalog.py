@@ -55,8 +55,8 @@ from dynamo.kernel.model.formats.entries import (
 )
 from dynamo.kernel.model.formats.migration import MIGRATION_RUN
 from dynamo.kernel.model.formats.settings import BOOKKEEPING, SNAPSHOT
+from dynamo.kernel.model.merging.table_merge import list_established_lineages
 from dynamo.kernel.model.names import check_bucket
-from dynamo.kernel.model.table_merge import list_established_lineages
 from dynamo.kernel.redundancy.service import RedundancyService
 
 LOCAL_ENTRIES = (ADMIN, FIRST_KEY_ENTRY, SEALING, SECRET_CHANGE)

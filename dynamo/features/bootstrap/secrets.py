@@ -13,8 +13,8 @@ from dynamo.features.access.service import AccessControl
 from dynamo.features.encryption.rules.sealing import unseal
 from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.kernel.model.formats.entries import BOOTSTRAP_PREFIX, SEALING
-from dynamo.kernel.model.merge_veto import NodeAccess
-from dynamo.kernel.model.store_contents import States
+from dynamo.kernel.model.merging.merge_veto import NodeAccess
+from dynamo.kernel.model.merging.store_contents import States
 
 
 def describe_access(config: Config, access: AccessControl) -> NodeAccess:

@@ -10,6 +10,4 @@ Both plug in as a `TargetKind` (`interfaces`).
     rules/problems          health checks common to all targets
     http_client/            outbound HTTP with limits, TLS and proxies
     api                     REST routes and metrics
-    status_client           fetches the status for the commands
-    status_table            the table in `dynamo status`
 """

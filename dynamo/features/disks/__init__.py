@@ -6,7 +6,6 @@
     roster            monitors the disks, and tells the supervisor which processes to run
     service, api      add, replace and remove disks at runtime
     salvage           repairs files from a removed disk, which `retired_disk` reads
-    command           `dynamo disk`, with `status_table` and `salvage_client`
 
 It plugs into `dynamo.features.multicore` as a `WorkerRoster`, and gives the kernel its
 `HostDiskList`. docs/internals/features/disks.md explains the design.

@@ -9,7 +9,6 @@ defines the format of fragments (`dynamo.kernel.model.formats.fragments`).
 
     service                assembles the feature
     api, status, totals    the routes, and the data that they report
-    cli_output             the options and tables of the command line
     plans                  the current scheme and holders of each bucket
     forecasts, usage       predicted and measured disk space
     holder, holder_client  the two sides of the request to store a fragment
@@ -22,7 +21,7 @@ defines the format of fragments (`dynamo.kernel.model.formats.fragments`).
     rebalance              the task that checks local fragments, and hands over misplaced ones
     garbage_collection     the task that frees the fragments of replaced and deleted files
     evidence               stores and collects the proof of those deletes
-    orphans                fragments without such proof; `orphans_api` and `command` free them
+    orphans                fragments without such proof; `orphans_api` frees them
     set_aside_fragments    reports the fragments that set-aside files no longer need
     scanner                the base of the first three tasks, with its `work_queue`
     store_epochs           detects members that may have lost fragments

@@ -15,5 +15,4 @@ and enforces their limits.
     sign_in_api     the console's authorization code flow
     user_info       completes the claims of that flow
     rules/          formats and validation, without I/O
-    commands/       `dynamo issuer` and `dynamo key trust`
 """

@@ -7,6 +7,5 @@ expiry          confirms an expiration with a read quorum, and deletes
 retained_parts  frees the parts that this node has kept for an object that will not arrive
 s3_operations   `?lifecycle`, and the expiration headers
 aws_format      the XML and JSON forms of rules
-retention       finds the rules that override `old_versions`
 settings        `expiry` and `old_versions` in the REST bucket settings
 """

@@ -12,7 +12,7 @@ from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
-from dynamo.kernel.model.merge_conflicts import SettingDifference, list_open_differences
+from dynamo.kernel.model.merging.merge_conflicts import SettingDifference, list_open_differences
 from dynamo.kernel.model.names import decode_bucket
 from dynamo.rest.bucket_editor import BucketEditor
 from dynamo.rest.json_body import read_json

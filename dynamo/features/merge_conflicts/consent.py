@@ -7,11 +7,11 @@ import msgspec
 
 from dynamo.errors import CallersFault, DynamoError, NotReady, OperationRefused
 from dynamo.features.merge_conflicts.effects import list_effects
-from dynamo.kernel.membership.encounter import TIMEOUT_S, Encounter, Party
 from dynamo.kernel.membership.membership import Membership
-from dynamo.kernel.model.store_contents import describe_collisions, list_collisions
-from dynamo.kernel.model.store_meeting import has_names_of_down_members, judge_meeting
-from dynamo.kernel.model.table_merge import Merge, have_merged, plan_table_merge
+from dynamo.kernel.membership.merging.encounter import TIMEOUT_S, Encounter, Party
+from dynamo.kernel.model.merging.store_contents import describe_collisions, list_collisions
+from dynamo.kernel.model.merging.store_meeting import has_names_of_down_members, judge_meeting
+from dynamo.kernel.model.merging.table_merge import Merge, have_merged, plan_table_merge
 from dynamo.text.phrases import format_names
 
 EFFECTS_MAX = 1000

@@ -7,13 +7,13 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import FIRST_KEY_ENTRY, FORMER_ADMIN, TRUST_PREFIX
 from dynamo.kernel.model.formats.settings import SETTINGS, label_of
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
-from dynamo.kernel.model.merged_settings import (
+from dynamo.kernel.model.merging.merged_settings import (
     list_differing,
     list_lasting_settings,
     read_settings,
 )
-from dynamo.kernel.model.store_contents import list_collisions
-from dynamo.kernel.model.table_merge import Merge, TableMergePlan
+from dynamo.kernel.model.merging.store_contents import list_collisions
+from dynamo.kernel.model.merging.table_merge import Merge, TableMergePlan
 from dynamo.text.phrases import format_names
 
 

@@ -15,14 +15,14 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import permissions_prefix
 from dynamo.kernel.model.formats.settings import CONFLICT, label_of
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
-from dynamo.kernel.model.merge_conflicts import (
+from dynamo.kernel.model.merging.merge_conflicts import (
     GRANTS,
     SettingDifference,
     encode_settled,
     list_open_differences,
     read_conflict,
 )
-from dynamo.kernel.model.merged_settings import LEAST_VALUES, Settings, Value
+from dynamo.kernel.model.merging.merged_settings import LEAST_VALUES, Settings, Value
 from dynamo.ops.problems.rules.snapshot import Problem, Remedy
 from dynamo.text.phrases import format_names
 from dynamo.text.timestamps import timestamp

@@ -18,9 +18,9 @@ from dynamo.features.merge_conflicts.rules import (
 )
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import PAGE_BUCKETS_MAX, Bucket
-from dynamo.kernel.model.merge_conflicts import GRANTS, list_open_differences
-from dynamo.kernel.model.store_contents import ALL_BUCKETS_PREFIX
-from dynamo.kernel.model.table_merge import MERGE_PREFIX, select_revoked_unasked
+from dynamo.kernel.model.merging.merge_conflicts import GRANTS, list_open_differences
+from dynamo.kernel.model.merging.store_contents import ALL_BUCKETS_PREFIX
+from dynamo.kernel.model.merging.table_merge import MERGE_PREFIX, select_revoked_unasked
 from dynamo.ops.problems.rules.snapshot import Problem
 
 PROBLEMS_MAX = 100

@@ -48,7 +48,7 @@ from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.bucket_limits import check_configuration_size
 from dynamo.kernel.model.formats.migration import MIGRATED_PREFIX, MIGRATION_RUN, MIGRATION_STATE
-from dynamo.kernel.model.merged_settings import Settings, Value, write_settings
+from dynamo.kernel.model.merging.merged_settings import Settings, Value, write_settings
 from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.wire.protocol import OLDEST
 from dynamo.text.bucket_kinds import S3_PROPERTIES

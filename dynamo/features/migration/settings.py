@@ -41,7 +41,7 @@ from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.settings import label_of
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
-from dynamo.kernel.model.merged_settings import Value
+from dynamo.kernel.model.merging.merged_settings import Value
 from dynamo.kernel.model.names import decode_text
 from dynamo.rest.bucket_properties import overlay_documents
 from dynamo.text.xml_tree import parse_xml_tree

@@ -17,5 +17,4 @@ Mirrors are a `TargetKind` of `dynamo.features.deliveries`.
     tombstones         retains the tombstones of replicated deletes
     rules/             configuration, conflict resolution, last-copy protection, the audit's states
     api, remotes_api   REST routes; `s3_operations` has `?replication`
-    commands/          `dynamo mirror` and `dynamo remote`
 """

@@ -14,5 +14,5 @@ moves the data. See docs/internals/features/rebuild.md.
     withdrawal       evicts a returning member again if it fills up or fails
     messages         the requests for votes and reasons
     entries          stores the end of a pause, and the recent evictions and withdrawals
-    api, command     `/v1/rebuild/pause` and `dynamo rebuild`
+    api              `/v1/rebuild/pause`
 """

@@ -2,7 +2,6 @@
 
 Backups and migrations share it. Nodes keep no session state, so any node can answer a retry.
 
-    client           the command's side
     routes           what the routes of both features have in common
     export, ingest   read and write records and their content; `content_comparison` checks the
                      repair of a locked version

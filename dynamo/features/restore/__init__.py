@@ -3,5 +3,5 @@
 rules          finds the version that was current at a given time
 service        plans and runs a restore request
 contents       reads an old version and copies it to a new one
-api, command   the REST route, and `dynamo restore`
+api            the REST route
 """

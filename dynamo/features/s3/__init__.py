@@ -26,5 +26,4 @@ operations, which `dynamo.node.s3_port` registers.
     unsupported_operations    stubs for unsupported bucket features
     storage_classes           `x-amz-storage-class`
     minio/                    MinIO's health checks and listings with metadata
-    commands/                 `dynamo connect`
 """

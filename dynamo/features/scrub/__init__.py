@@ -6,5 +6,4 @@ a scrub survives their restarts and ends with the command.
     messages  the peer request for a slice, and its reply
     service   verifies a slice of this member's disk
     api       the routes below `/v1/scrub`
-    command   the subcommand
 """

@@ -9,5 +9,4 @@ See docs/internals/features/secret-rotation.md for the safety argument.
     service    starts a rotation and advances its steps
     check      reports a secret that does not decrypt the stored keys
     api        `/v1/secret`
-    command    `dynamo secret`
 """

@@ -3,5 +3,5 @@
 The tasks that free data obey it through `dynamo.kernel.background.snapshot_hold`.
 
     service          starts and ends the hold, has the members confirm it, and reports it
-    api, command     `/v1/snapshot/hold` and `dynamo snapshot`
+    api              `/v1/snapshot/hold`
 """

@@ -6,5 +6,4 @@ started before it. Completed requests arrive through the `Audit` extension point
     messages   the trace record and the peer request
     tracer     collects the requests of one process
     api        `GET /v1/trace`
-    command    `dynamo trace`
 """

@@ -7,5 +7,4 @@ hook. `/metrics` has its totals, and `GET /v1/usage` adds up the last minutes of
     meter      finds the key and the bucket of a request, and counts it
     messages   the peer request for a member's counts
     api        `GET /v1/usage`
-    command    `dynamo top`
 """

@@ -12,6 +12,6 @@ the record keys of versions (`dynamo.kernel.model.formats.versions`).
     intact_successors checks that an old version may be erased
     sibling_deletion deletes one sibling, and keeps the others
     old_formats      lists backdated versions in the order of their writes
-    api, command     the REST routes, and `dynamo versions`
+    api              the REST routes
     counter          file and byte counts, with `version_counts`, `deleted_runs`, `restored_bytes`
 """

@@ -8,5 +8,4 @@ registry                  the configured webhooks
 service                   signs and posts events
 s3_operations             `?notification`, and S3's `EventHooks`
 webhooks_api, rules_api   REST routes for webhooks and for bucket rules
-command                   `dynamo webhook`
 """

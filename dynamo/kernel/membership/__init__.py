@@ -7,9 +7,7 @@
 - `readiness`: when this node serves requests.
 - `founding`: when an empty node may found a cluster.
 - `admission`: whether a peer is of this cluster, and whether either data directory is outdated.
-- `meetings`, `encounter`: whether another store that gossip has met may merge with this one.
-- `bucket_usage`: finds the empty buckets of a cluster that is about to merge.
-- `cluster_merge`: reconciles the bucket tables when two clusters merge.
+- `merging`: the merge with another store that gossip has met.
 - `directory_history`: what has happened to the data directory.
 - `journal_replay`: applies the purges that it has missed.
 - `relocation`: holds a copied data directory whose seeds point away from its cluster.

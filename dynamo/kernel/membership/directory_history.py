@@ -56,8 +56,8 @@ from msgspec.structs import replace
 
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
+from dynamo.kernel.model.merging.store_precedence import SeedHistory
 from dynamo.kernel.model.purge_evidence import JournalRound
-from dynamo.kernel.model.store_precedence import SeedHistory
 from dynamo.kernel.wire.standing import Standing
 from dynamo.log import make_logger
 

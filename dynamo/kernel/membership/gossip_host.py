@@ -27,8 +27,8 @@ from dynamo.kernel.membership.duplicate_node import check_for_clone
 from dynamo.kernel.membership.handshake import Handshakes
 from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.membership.local_health import LocalHealth
-from dynamo.kernel.membership.meetings import MeetingView, StoreMeetings
 from dynamo.kernel.membership.member_notices import HostEventReporter, MemberEvent, log_notice
+from dynamo.kernel.membership.merging.meetings import MeetingView, StoreMeetings
 from dynamo.kernel.membership.peer_table import Dialer
 from dynamo.kernel.membership.relocation import RelocationGuard
 from dynamo.kernel.membership.tcp_fallback import TcpFallback

@@ -25,7 +25,6 @@ from dynamo.kernel.gossip.udp import GossipProtocol
 from dynamo.kernel.interfaces import Liveness as LivenessWord
 from dynamo.kernel.interfaces import MemberStatus, Peer, Replica
 from dynamo.kernel.membership.admission import NO_TESTIMONY, PeerAdmission
-from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.membership.founding import FoundingGuard
 from dynamo.kernel.membership.gossip_host import NodeGossipHost
 from dynamo.kernel.membership.handshake import MIN_DELAY_S, Handshakes
@@ -35,7 +34,8 @@ from dynamo.kernel.membership.layout.progress import DISK_BLOCKER, FOLLOW_S
 from dynamo.kernel.membership.layout.service import LayoutService
 from dynamo.kernel.membership.layout_host import NodeLayoutHost
 from dynamo.kernel.membership.local_health import REFRESH_S, LocalHealth
-from dynamo.kernel.membership.meetings import StoreMeetings
+from dynamo.kernel.membership.merging.cluster_merge import ClusterMerger
+from dynamo.kernel.membership.merging.meetings import StoreMeetings
 from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState, PeerTable, member_status
 from dynamo.kernel.membership.readiness import ReadinessTracker

@@ -7,7 +7,7 @@
 - It has caught up with any metadata change that it knows it missed
   (`dynamo.kernel.membership.local_health`).
 - Its data directory is not outdated (`dynamo.kernel.membership.admission`).
-- It was not started to join a store that collides (`dynamo.kernel.membership.meetings`).
+- It was not started to join a store that collides (`dynamo.kernel.membership.merging.meetings`).
 """
 
 import math

@@ -4,5 +4,6 @@
 - `bucket`: bucket metadata and its merge.
 - `hybrid_clock`: timestamps for last-write-wins.
 - `dates`: the modification dates that clients see.
+- `merging`: the rules for merging two stores.
 - `formats`: the stored formats of features that the kernel must understand.
 """

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from dynamo.kernel.model.bucket import Bucket, RetainedBucket
 from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX, PERMISSION_PREFIX
 from dynamo.kernel.model.formats.settings import IMPORTS
-from dynamo.kernel.model.merge_conflicts import NO_FACTS, MergeFacts, combine_buckets
-from dynamo.kernel.model.merged_settings import (
+from dynamo.kernel.model.merging.merge_conflicts import NO_FACTS, MergeFacts, combine_buckets
+from dynamo.kernel.model.merging.merged_settings import (
     Terms,
     choose_safe_value,
     read_settings,

@@ -6,10 +6,10 @@ They are handled by `dynamo.kernel.membership.layout.service` and
 
 import msgspec
 
-from dynamo.kernel.model.merge_veto import NodeAccess
+from dynamo.kernel.model.merging.merge_veto import NodeAccess
+from dynamo.kernel.model.merging.store_precedence import Stance
 from dynamo.kernel.model.purge_evidence import JournalCoverage, JournalRound
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.model.store_precedence import Stance
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.layout.paxos import AcceptorState, Ballot
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin

@@ -1,7 +1,7 @@
 """What "all members" means for operators, and why a named one cannot be asked.
 
 An evicted member is outside the ring, but keeps its name and its data, and may return. It belongs
-to the cluster until an operator removes it. `dynamo.cli_support.roster` is for commands.
+to the cluster until an operator removes it. `dynamo.cli.support.roster` is for commands.
 """
 
 from collections.abc import Iterable

@@ -15,7 +15,7 @@ from botocore.auth import AUTH_TYPE_MAPS, S3SigV4QueryAuth
 from click.testing import CliRunner
 
 from dynamo.cli.root import root
-from dynamo.cli_support.session import Session
+from dynamo.cli.support.session import Session
 from dynamo.client.node_client import Timing
 from dynamo.client.transport import ConnectionPools
 from tests.support.cluster import API_PORT, S3_PORT

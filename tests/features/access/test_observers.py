@@ -10,7 +10,7 @@ import pytest
 from dynamo.features.access.rules.entries import StoredKey, encode_key, key_entry_name
 from dynamo.http.route_description import description_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.kernel.model.store_contents import has_policy
+from dynamo.kernel.model.merging.store_contents import has_policy
 from tests.features.access.policies import allow, deny, document
 from tests.features.access.test_permission_rechecks import SlowClient
 from tests.features.identity.oidc_store import OidcStore

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from twisted.internet.protocol import ClientFactory, Protocol
 
-from dynamo.sim.world.reactor import Reactor
 from dynamo.text.manage_header import manage_headers
+from sim.world.reactor import Reactor
 from tests.support.cluster import API_PORT, S3_PORT
 from tests.support.http import Response, chunked, multipart, read_responses
 from tests.support.s3 import ADMIN, LOOPBACK, MIB, WITH_KEYS, S3Cluster, request_of

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from dynamo.cli.commands import apply as command
 from dynamo.features.access.rules.entries import KeyPolicy
-from dynamo.features.apply import command
 from tests.features.apply.application import PLAIN, SECRET, Application, is_write, list_writes
 from tests.support.s3_commands import CommandedS3Cluster
 from tests.support.sources import ROOT
@@ -342,7 +342,7 @@ def test_each_bucket_and_key_costs_the_same_number_of_requests(cluster) -> None:
 
 @pytest.mark.long
 def test_command_does_not_import_twisted() -> None:
-    script = "import sys, dynamo.features.apply.command; sys.exit('twisted' in sys.modules)"
+    script = "import sys, dynamo.cli.commands.apply; sys.exit('twisted' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", script], check=False).returncode == 0
 
 

@@ -8,8 +8,8 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.features.apply.rules.declaration import Declaration, Grant, parse_declaration
-from dynamo.features.apply.rules.yaml_tree import FileError, parse_tree
+from dynamo.cli.apply.rules.declaration import Declaration, Grant, parse_declaration
+from dynamo.cli.apply.rules.yaml_tree import FileError, parse_tree
 from tests.support.sources import ROOT
 
 SECRET = "hunter2hunter2"
@@ -203,7 +203,7 @@ def test_mistake_is_named_with_its_line_and_without_secrets(text, line, message)
 
 
 def test_expansion_of_aliases_is_limited(monkeypatch) -> None:
-    monkeypatch.setattr("dynamo.features.apply.rules.yaml_tree.VALUES_MAX", 1000)
+    monkeypatch.setattr("dynamo.cli.apply.rules.yaml_tree.VALUES_MAX", 1000)
     text = "a0: &a0 []\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n in range(60))
     with pytest.raises(FileError, match="more than 1,000 values"):
         parse(text)

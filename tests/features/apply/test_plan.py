@@ -10,11 +10,11 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from dynamo.features.apply.rules.declaration import Declaration, parse_declaration
-from dynamo.features.apply.rules.plan import make_plan
-from dynamo.features.apply.rules.state import State
-from dynamo.features.apply.rules.steps import Step
-from dynamo.features.bucket_settings.rules.preview import preview_change
+from dynamo.cli.apply.rules.declaration import Declaration, parse_declaration
+from dynamo.cli.apply.rules.plan import make_plan
+from dynamo.cli.apply.rules.state import State
+from dynamo.cli.apply.rules.steps import Step
+from dynamo.cli.settings_preview import preview_change
 
 BUCKETS = ("one", "two")
 KEYS = ("ann", "bob")

@@ -10,9 +10,9 @@ from click.testing import Result
 from hypothesis import event, example, given, settings
 from hypothesis import strategies as st
 
+from dynamo.cli.apply.rules.mappings import BLOCK_FLAGS
 from dynamo.features.access.rules.decision import decide
 from dynamo.features.access.rules.operation import AccessOperation
-from dynamo.features.apply.rules.mappings import BLOCK_FLAGS
 from tests.features.apply.application import SECRET, is_write, list_writes
 from tests.support.s3_commands import CommandedS3Cluster
 

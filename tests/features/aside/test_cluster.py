@@ -6,7 +6,7 @@ from dynamo.client.failure import EXIT_WARNING
 from dynamo.kernel.rebalance.outdated_recovery import OutdatedNodeRecovery
 from dynamo.kernel.storage.records import fragment_rows, record_rows
 from dynamo.kernel.storage.records.set_aside import set_aside
-from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
+from sim.clients.erasure_coding import CHUNK_BYTES
 from tests.features.erasure_coding.cluster import content
 from tests.support.commanded_cluster import CommandedCluster
 from tests.support.rebuild_fleet import RebuildScenarioCluster

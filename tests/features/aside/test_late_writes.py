@@ -7,9 +7,9 @@ import pytest
 
 from dynamo.client.failure import EXIT_USAGE, EXIT_WARNING
 from dynamo.kernel.repair import isolated_files
-from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
-from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.shell import Cluster
+from sim.clients.erasure_coding import CHUNK_BYTES
+from sim.clients.http_client import request_bytes
+from sim.shell import Cluster
 from tests.features.erasure_coding.cluster import content
 from tests.support.commanded_cluster import SECRET, CommandedCluster
 from tests.support.rebuild_fleet import RebuildScenarioCluster

@@ -48,7 +48,7 @@ def observe(store, path, headers=None):
 def test_every_kind_of_file_returns_unchanged_with_a_new_dot(store, monkeypatch) -> None:
     monkeypatch.setattr(restore, "WAIT_S", 0)
     monkeypatch.setattr(set_aside, "DISCARD_BATCH_ROWS", 1)
-    monkeypatch.setattr("dynamo.features.aside.command.RESTORE_POLL_S", 0)
+    monkeypatch.setattr("dynamo.cli.commands.aside.RESTORE_POLL_S", 0)
     store.put("empty", b"")
     store.put("inline", body_of(5000), x_amz_meta_a="b", x_amz_tagging="c=d", content_type="e/f")
     store.put("customer", LARGE, **customer_key(1))

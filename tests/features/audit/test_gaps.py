@@ -11,7 +11,7 @@ import pytest
 from dynamo.features.audit.coverage import CoverageMarkers, HostFacts, LogCoverage, LogGap
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.runtime.folder import MemoryFolder
-from dynamo.sim.world import world
+from sim.world import world
 from tests.support.operated_fleet import OperatedFleet
 
 FACTS = HostFacts(

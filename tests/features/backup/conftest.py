@@ -12,11 +12,11 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
+from dynamo.cli.backup.rules import cipher
 from dynamo.cli.root import root
-from dynamo.cli_support.session import Session
+from dynamo.cli.support.session import Session
 from dynamo.client.node_client import NodeClient, Timing
 from dynamo.client.node_list import NodeList
-from dynamo.features.backup.rules import cipher
 from tests.support.cluster import API_PORT, S3_PORT
 from tests.support.s3 import ADMIN, BUCKET, Answer, S3Cluster
 from tests.support.sites import Site

@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
-from dynamo.features.backup.engine import bucket_backup, create
-from dynamo.features.backup.engine.repository import open_to_read, open_to_write
-from dynamo.features.backup.rules import snapshots
+from dynamo.cli.backup.engine import bucket_backup, create
+from dynamo.cli.backup.engine.repository import open_to_read, open_to_write
+from dynamo.cli.backup.rules import snapshots
 from tests.features.backup.conftest import Operator
 from tests.support.cluster import API_PORT
 from tests.support.random_seeds import repetition
@@ -341,7 +341,7 @@ def test_usage_errors_change_nothing(old, monkeypatch):
     assert "Is its disk mounted?" in old.run("make mnt/backup", 3).stderr
     Path("mnt").mkdir()
     Path("fstab").write_text(f"# disks\nUUID=1 {Path('mnt').resolve()} ext4 noauto 0 2\n")
-    monkeypatch.setattr("dynamo.features.backup.engine.repository.FSTAB", Path("fstab"))
+    monkeypatch.setattr("dynamo.cli.backup.engine.repository.FSTAB", Path("fstab"))
     assert "is not mounted" in old.run("make mnt/backup", 3).stderr
     assert "has other files" in old.run("make .", 2).stderr
     monkeypatch.setenv("DYNAMO_BACKUP_PASSPHRASE", "open barley")

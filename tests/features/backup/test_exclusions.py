@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.features.backup.status_line import describe_last_backup
+from dynamo.cli.backup.status_line import describe_last_backup
 from dynamo.kernel.rebalance.loss_recorder import LossRecorder
 from dynamo.kernel.ring.source_evidence import SourceEvidence
 from tests.features.backup.secured import Secured, statement

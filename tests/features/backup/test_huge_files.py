@@ -2,8 +2,8 @@
 
 import pytest
 
+from dynamo.cli.backup.engine import bucket_restore, restore_verification
 from dynamo.client.failure import Failure
-from dynamo.features.backup.engine import bucket_restore, restore_verification
 from dynamo.features.record_transfer.content_comparison import has_same_content
 from dynamo.features.record_transfer.rules import protocol
 from dynamo.kernel.coordinator.replicas import Replicas

@@ -6,9 +6,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from dynamo.cli.backup.engine.repository import BackupRepository
 from dynamo.client.failure import EXIT_TEMPFAIL
 from dynamo.features.backup import table_reader
-from dynamo.features.backup.engine.repository import BackupRepository
 from dynamo.features.backup.rules.manifest import Catalog
 from tests.features.backup.secured import Secured
 from tests.support.aged import job_tombstones

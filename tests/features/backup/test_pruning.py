@@ -9,7 +9,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from dynamo.features.backup.engine import repository
+from dynamo.cli.backup.engine import repository
 from tests.features.backup.test_create import LARGE, pass_days, pieces
 from tests.support.s3 import BUCKET
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from dynamo.cli.backup.arguments import read_passphrase
+from dynamo.cli.backup.rules.cipher import SCRYPT_COST
+from dynamo.cli.backup.status_line import describe_last_backup
 from dynamo.client.failure import Failure
-from dynamo.features.backup.commands.arguments import read_passphrase
-from dynamo.features.backup.rules.cipher import SCRYPT_COST
-from dynamo.features.backup.status_line import describe_last_backup
 from tests.features.backup.conftest import Operator
 from tests.features.backup.test_create import LARGE, pass_days, pieces
 from tests.support.cluster import API_PORT

@@ -5,9 +5,9 @@ import re
 import pytest
 from click.testing import CliRunner
 
+from dynamo.cli.backup.engine.restore import RestoreRun
 from dynamo.cli.root import root
 from dynamo.features.backup import catalog
-from dynamo.features.backup.engine.restore import RestoreRun
 from dynamo.http.request_body import BufferedBody
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
 from dynamo.kernel.coordinator.version_import import VersionImport

@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from dynamo.features.backup.rules import retention
-from dynamo.features.backup.rules.retention import SnapshotUsage, find_expired_snapshots
+from dynamo.cli.backup.rules import retention
+from dynamo.cli.backup.rules.retention import SnapshotUsage, find_expired_snapshots
 
 HOUR, DAY = 3_600_000, 86_400_000
 

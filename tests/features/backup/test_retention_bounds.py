@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.features.backup.rules.retention import (
+from dynamo.cli.backup.rules.retention import (
     SnapshotUsage,
     explain_unusual_loss,
     explain_unusual_timing,

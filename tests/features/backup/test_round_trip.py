@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from dynamo.features.backup.rules import snapshots
+from dynamo.cli.backup.rules import snapshots
 from tests.features.backup.conftest import Operator
 from tests.support.receiver import URL, Receiver, notification, rule
 from tests.support.s3 import ADMIN, BUCKET, MIB, customer_key

@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
+from dynamo.cli.backup.rules import snapshots
 from dynamo.errors import BadRequest
-from dynamo.features.backup.rules import snapshots
 from dynamo.features.record_transfer.rules.histories import missing_versions
 from dynamo.features.record_transfer.rules.records import (
     BundlePart,

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 import dynamo
+from dynamo.cli.apply.rules.declaration import BUCKET_SETTINGS
 from dynamo.features.access.rules.s3_actions import ACTIONS
-from dynamo.features.apply.rules.declaration import BUCKET_SETTINGS
 from dynamo.features.backup.rules.manifest import SavedBucket
 from dynamo.features.backup.rules.restoring import rename_bucket
 from dynamo.features.bucket_settings.permissions import PROPERTY_FIELDS, READ_ACTIONS
@@ -18,8 +18,8 @@ from dynamo.features.bucket_settings.rules.validation import check_documents
 from dynamo.features.bucket_settings.rules.values import Settings
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.settings import APPLY_FIELDS, BOOKKEEPING, SETTINGS
-from dynamo.kernel.model.merge_conflicts import list_open_differences
-from dynamo.kernel.model.merged_settings import PROPERTY_DEFAULTS, choose_safe_value
+from dynamo.kernel.model.merging.merge_conflicts import list_open_differences
+from dynamo.kernel.model.merging.merged_settings import PROPERTY_DEFAULTS, choose_safe_value
 from tests.features.access.policies import allow, document
 from tests.kernel.model.test_merge_conflicts import create, merge
 from tests.support.bucket_tables import INTERIM_MS, REAL_MS

@@ -11,8 +11,8 @@ from urllib.parse import unquote
 
 import pytest
 
+from dynamo.cli.settings_preview import preview_change
 from dynamo.errors import CallersFault
-from dynamo.features.bucket_settings.rules.preview import preview_change
 from tests.support.s3 import ADMIN
 from tests.support.s3_commands import CommandedS3Cluster
 

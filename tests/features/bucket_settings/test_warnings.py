@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dynamo.cli.settings_preview import Preview, preview_change
 from dynamo.errors import CallersFault
 from dynamo.features.access.rules.grant_review import list_grant_warnings
-from dynamo.features.bucket_settings.rules.preview import Preview, preview_change
 from dynamo.text.bucket_kinds import S3_PROPERTIES
 
 

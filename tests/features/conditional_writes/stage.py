@@ -27,8 +27,8 @@ from dynamo.kernel.peers.api import PeerApi
 from dynamo.kernel.wire.peer_messages import Scan
 from dynamo.node.messages import PEER_MESSAGES
 from dynamo.rest.conditional_requests import build_condition
-from dynamo.sim.oracle.linearizability import ABSENT, ClientCall, find_contradiction
-from dynamo.sim.world.history import etag_of
+from sim.oracle.linearizability import ABSENT, ClientCall, find_contradiction
+from sim.world.history import etag_of
 from tests.kernel.rebalance.test_disk_recovery import refill
 from tests.support.cluster import TestCluster, ring_of
 from tests.support.links import SILENCE_S, FarPeer

@@ -16,8 +16,8 @@ from dynamo.features.deliveries.http_client.client import (
 )
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.addresses import can_reach, parse_ip_literal
-from dynamo.sim.world.reactor import MachineResolver
 from dynamo.text.urls import parse_url
+from sim.world.reactor import MachineResolver
 from tests.support.cluster import GossipCluster, body_of
 from tests.support.receiver import IP, PORT, URL, Receiver
 

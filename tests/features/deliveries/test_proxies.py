@@ -6,8 +6,8 @@ from dynamo.config.schema import Proxies
 from dynamo.features.deliveries.http_client.client import HttpClientFactory
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.proxies import find_proxy
-from dynamo.sim.world.reactor import Reactor
 from dynamo.text.urls import parse_url
+from sim.world.reactor import Reactor
 from tests.support.cluster import GossipCluster, body_of
 from tests.support.proxy import ProxyServer, with_tls
 from tests.support.receiver import IP, PORT, Receiver

@@ -12,10 +12,10 @@ import msgspec
 import pytest
 from twisted.internet.defer import Deferred, succeed
 
+from dynamo.cli.commands.disk import describe_plan
 from dynamo.config.restart_request import is_restart_requested
 from dynamo.errors import BadRequest, OperationRefused
 from dynamo.features.disks import folders
-from dynamo.features.disks.command import describe_plan
 from dynamo.features.disks.rules.changes import RESERVED_BYTES
 from dynamo.features.disks.rules.disk_list import TIMED_OUT_PROBE
 from dynamo.features.disks.service import DiskChange, DiskPlan, DiskService

@@ -8,8 +8,8 @@ import pytest
 from dynamo.client.failure import EXIT_WARNING
 from dynamo.features.erasure_coding import evidence, orphans, orphans_api
 from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
-from dynamo.sim.clients import requests
-from dynamo.sim.clients.http_client import request_bytes
+from sim.clients import requests
+from sim.clients.http_client import request_bytes
 from tests.sim.test_cluster_merge import call, start_interim
 from tests.support.machine_fleet import MachineFleet
 from tests.support.operated_fleet import OperatedFleet, make_content, make_paths

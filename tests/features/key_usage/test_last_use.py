@@ -15,9 +15,9 @@ from dynamo.features.key_usage import recorder
 from dynamo.features.key_usage.messages import KeyUseRead
 from dynamo.features.key_usage.recorder import SAVE_DELAY_S
 from dynamo.features.key_usage.survey import REPLY_TIMEOUT_S
-from dynamo.sim.clients.http_client import HttpClient
-from dynamo.sim.shell import Cluster
-from dynamo.sim.world.schedule import WallClock
+from sim.clients.http_client import HttpClient
+from sim.shell import Cluster
+from sim.world.schedule import WallClock
 from tests.features.backup.conftest import Operator
 from tests.support.cluster import API_PORT
 from tests.support.cluster_node import Drive

@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from dynamo.features.merge_conflicts.effects import list_effects
-from dynamo.kernel.membership.encounter import Encounter
+from dynamo.kernel.membership.merging.encounter import Encounter
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import (
     ADMIN,
@@ -15,8 +15,8 @@ from dynamo.kernel.model.formats.entries import (
     TRUST_PREFIX,
     permissions_prefix,
 )
-from dynamo.kernel.model.store_meeting import judge_meeting
-from dynamo.kernel.model.table_merge import plan_table_merge
+from dynamo.kernel.model.merging.store_meeting import judge_meeting
+from dynamo.kernel.model.merging.table_merge import plan_table_merge
 from dynamo.kernel.wire.protocol import OLDEST
 from tests.kernel.model.test_merge_conflicts import create
 from tests.kernel.model.test_store_meeting import APP, OTHER, OWNER_GRANT, REAL, entry, make_store

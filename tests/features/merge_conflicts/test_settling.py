@@ -12,7 +12,7 @@ from dynamo.features.merge_conflicts.rules import choose_settings, describe_conf
 from dynamo.features.merge_conflicts.service import MergeConflictService
 from dynamo.features.mirrors.rules.configuration import mirrors_of
 from dynamo.kernel.model.formats.entries import permissions_prefix
-from dynamo.kernel.model.merged_settings import read_settings
+from dynamo.kernel.model.merging.merged_settings import read_settings
 from tests.kernel.model.test_merge_conflicts import SETTINGS, create, edit, merge, plan
 from tests.support.bucket_tables import INTERIM_MS, NOW_MS, REAL_MS, play
 from tests.support.disk import now

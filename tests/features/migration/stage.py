@@ -5,8 +5,8 @@ from unittest.mock import patch
 
 from click.testing import CliRunner
 
+from dynamo.cli.migrate.engine import source
 from dynamo.cli.root import root
-from dynamo.features.migration.engine import source
 from dynamo.text.timestamps import timestamp
 from tests.features.backup.conftest import Operator
 from tests.features.file_operations.store import Rest

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from dynamo.features.migration.engine import transfer
+from dynamo.cli.migrate.engine import transfer
 from dynamo.features.record_transfer.rules import protocol as record_protocol
 from dynamo.kernel.membership.protocol_versions import ProtocolVersionTracker
 from dynamo.kernel.wire.protocol import OLDEST

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.features.migration.rules.drives import DriveState, compare_drives, find_acknowledged
+from dynamo.cli.migrate.rules.drives import DriveState, compare_drives, find_acknowledged
 from dynamo.features.migration.rules.protocol import Attributes
 
 HOLD = {"x-amz-object-lock-legal-hold": "ON"}

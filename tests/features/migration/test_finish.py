@@ -5,8 +5,8 @@ import json
 import msgspec
 import pytest
 
+from dynamo.cli.backup.rules import cipher
 from dynamo.errors import BucketMigrating
-from dynamo.features.backup.rules import cipher
 from dynamo.features.migration.rules.protocol import ChangedVersion, VersionsToChange
 from dynamo.features.migration.rules.state import MigrationState, SourceIdentity
 from dynamo.features.record_transfer.rules.protocol import frame

@@ -5,8 +5,7 @@ from itertools import islice
 import pytest
 from msgspec.structs import replace
 
-from dynamo.features.migration.rules.entries import SourceEntry
-from dynamo.features.migration.rules.plan import (
+from dynamo.cli.migrate.rules.plan import (
     POSITION_STEP,
     Copy,
     Removal,
@@ -14,6 +13,7 @@ from dynamo.features.migration.rules.plan import (
     pair_files,
     plan_file,
 )
+from dynamo.features.migration.rules.entries import SourceEntry
 from dynamo.features.migration.rules.protocol import Attributes
 from dynamo.features.record_transfer.rules.records import SavedRecord, SavedVersion
 from dynamo.features.tags.rules import TAGS

@@ -12,15 +12,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dynamo.cli.migrate.rules import inspection
+from dynamo.cli.migrate.rules.plan import Copy, Removal, pair_files, plan_file
+from dynamo.cli.migrate.rules.verification import ContentMismatch, ContentVerifier
 from dynamo.features.access.rules.policy_conditions import PolicyError
-from dynamo.features.migration.rules import inspection
 from dynamo.features.migration.rules.entries import SourceEntry
-from dynamo.features.migration.rules.plan import Copy, Removal, pair_files, plan_file
 from dynamo.features.migration.rules.policies import (
     convert_minio_policy,
     list_reached_buckets,
 )
-from dynamo.features.migration.rules.verification import ContentMismatch, ContentVerifier
 from dynamo.features.record_transfer.rules.histories import list_histories
 from dynamo.features.record_transfer.rules.records import SavedRecord, SavedVersion
 from dynamo.kernel.model.formats.metadata import DATE_META

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from dynamo.features.migration.engine import creation_date
-from dynamo.features.migration.rules.documents import has_same_settings
+from dynamo.cli.migrate.engine import creation_date
+from dynamo.cli.migrate.rules.documents import has_same_settings
 from dynamo.features.migration.rules.protocol import SourceSettings
 from tests.features.migration.stage import URL, Migration
 

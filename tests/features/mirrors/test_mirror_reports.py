@@ -2,10 +2,10 @@
 
 import pytest
 
-from dynamo.cli_support.session import Session
+from dynamo.cli.support.session import Session
 from dynamo.client.login import Login
 from dynamo.client.node_client import Timing
-from dynamo.sim.clients.http_client import Response
+from sim.clients.http_client import Response
 from tests.features.mirrors.test_providers import Scene
 from tests.support.cluster import API_PORT
 from tests.support.s3_commands import run_command, stream_response

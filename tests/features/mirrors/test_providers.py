@@ -10,7 +10,7 @@ import pytest
 
 from dynamo.features.mirrors.s3_client import uploader
 from dynamo.rest.write_headers import STORED_HEADERS
-from dynamo.sim.world.reactor import Reactor
+from sim.world.reactor import Reactor
 from tests.support.fake_providers import (
     B2,
     R2,

@@ -3,9 +3,9 @@
 import pytest
 from click.testing import CliRunner
 
+from dynamo.cli.mirrors.verify_report import VerificationTotals
 from dynamo.cli.root import root
 from dynamo.features.mirrors import replicator
-from dynamo.features.mirrors.commands.verify_report import VerificationTotals
 from tests.features.backup.conftest import Operator
 from tests.support.cluster import API_PORT
 from tests.support.sites import make_sites, settle

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from dynamo.features.object_lock.commands import folder_job
+from dynamo.cli.locks import folder_job
 from tests.features.access.policies import allow, deny, document
 from tests.features.object_lock.test_api import EARLY, FINAL, LATE
 

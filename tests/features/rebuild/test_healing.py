@@ -8,7 +8,7 @@ from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.storage.records import purge_journal
 from dynamo.kernel.wire.protocol import OLDEST
-from dynamo.sim.clients.http_client import request_bytes
+from sim.clients.http_client import request_bytes
 from tests.support.commanded_cluster import CommandedCluster
 from tests.support.rebuild_fleet import REBUILD_AFTER_S, RebuildScenarioCluster
 

@@ -3,7 +3,7 @@
 import pytest
 
 from dynamo.features.rebuild.rules.downtime import Pause, PauseTimer
-from dynamo.sim.clients.http_client import request_bytes
+from sim.clients.http_client import request_bytes
 from tests.support.operated_fleet import OperatedFleet
 
 NOW_MS = 1_800_000_000_000

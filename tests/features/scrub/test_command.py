@@ -9,7 +9,7 @@ from dynamo.client.node_client import Timing
 from dynamo.client.node_list import NodeList
 from dynamo.features.scrub import service
 from dynamo.kernel.storage.disk.engine import TABLES
-from dynamo.sim.shell import BUCKET
+from sim.shell import BUCKET
 from tests.cli.conftest import _own_environment  # noqa: F401
 from tests.features.erasure_coding.cluster import CHUNK, content
 from tests.support.scripted_node import run_command
@@ -65,7 +65,7 @@ class Store(ServedCluster):
 def store(monkeypatch):
     # The nodes' own addresses exist only in the simulation.
     monkeypatch.setattr(
-        "dynamo.cli_support.session.Session.client_of", lambda self, *_: self.client()
+        "dynamo.cli.support.session.Session.client_of", lambda self, *_: self.client()
     )
     monkeypatch.setattr(
         NodeList, "failover_urls", lambda self, silent: list({self.current_url} - silent)

@@ -10,7 +10,7 @@ from dynamo.features.secret_rotation.rules import DROP
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import SEALING
 from dynamo.ops.problems.rules.snapshot import Problem
-from dynamo.sim.shell import Cluster
+from sim.shell import Cluster
 from tests.features.secret_rotation.test_secret_rotation import NAMES, OLD, Rotating
 from tests.support.cluster import GossipCluster
 from tests.support.commanded_cluster import SECRET, CommandedCluster

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from dynamo.features.secret_rotation.command import explain_completion
+from dynamo.cli.commands.secret import explain_completion
 from dynamo.features.secret_rotation.rules import DROP
 from dynamo.http.certificates import BadCertificate, read_cert_and_key
 from dynamo.kernel.peers.member_tls import make_mutual_tls_context
 from dynamo.kernel.wire.secret_proof import PROOF_PREFIX
-from dynamo.sim.shell import RequestFailed
+from sim.shell import RequestFailed
 from tests.features.secret_rotation.test_secret_rotation import NAMES, Rotating
 from tests.kernel.peers.test_certificates import operated
 

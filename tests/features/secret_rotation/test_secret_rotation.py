@@ -15,7 +15,7 @@ from dynamo.features.secret_rotation.rules import ACCEPT, DROP, USE
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.wire.protocol import OLDEST
-from dynamo.sim.shell import Cluster
+from sim.shell import Cluster
 from tests.support.simulated import finish
 
 OLD = "the secret in the settings of all nodes"
@@ -29,7 +29,7 @@ class Rotating(Cluster):
         self, folder: Path, monkeypatch: pytest.MonkeyPatch, processes: Any = 1, **cluster: Any
     ) -> None:
         self.folder = folder
-        monkeypatch.setattr("dynamo.sim.world.world.Preparation", self._prepare)
+        monkeypatch.setattr("sim.world.world.Preparation", self._prepare)
         super().__init__(
             3, processes=processes, cluster={"partitions": 8, "secret": OLD, **cluster}
         )

@@ -7,7 +7,7 @@ import pytest
 from dynamo.kernel.background.snapshot_hold import SnapshotHold
 from dynamo.kernel.membership.layout.progress import LayoutProgress
 from dynamo.runtime.locks import Semaphore
-from dynamo.sim.clients.http_client import request_bytes
+from sim.clients.http_client import request_bytes
 from tests.support.operated_fleet import OperatedFleet, make_content, make_paths
 
 PATHS = make_paths("k", 12)

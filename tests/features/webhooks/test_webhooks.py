@@ -11,7 +11,7 @@ from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.webhooks.service import WebhookSender
 from dynamo.http import browser_guard
 from dynamo.kernel.coordinator.requests import STRICT
-from dynamo.sim.clients.http_client import HttpClient
+from sim.clients.http_client import HttpClient
 from tests.support.cluster import API_PORT, S3_PORT
 from tests.support.random_seeds import limit_seeds
 from tests.support.receiver import URL, Receiver, notification, rule

@@ -1,6 +1,6 @@
 import pytest
 
-from dynamo.features.backup.rules import cipher
+from dynamo.cli.backup.rules import cipher
 
 
 @pytest.fixture

@@ -16,17 +16,17 @@ import pytest
 
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.sim.clients.http_client import HttpClient, Response, request_bytes
-from dynamo.sim.clients.requests import post_fields, post_multipart
-from dynamo.sim.world.disk import SimulatedDrive
-from dynamo.sim.world.network import Network
-from dynamo.sim.world.reactor import Reactor, ThreadScheduler
-from dynamo.sim.world.schedule import VirtualTimeScheduler, WallClock
-from dynamo.sim.world.trace import TraceRecorder
+from sim.clients.http_client import HttpClient, Response, request_bytes
+from sim.clients.requests import post_fields, post_multipart
+from sim.world.disk import SimulatedDrive
+from sim.world.network import Network
+from sim.world.reactor import Reactor, ThreadScheduler
+from sim.world.schedule import VirtualTimeScheduler, WallClock
+from sim.world.trace import TraceRecorder
 from tests.kernel.assembly.small_store import API_PORT, start_node
 
 IPS = {f"n{number}": f"10.0.0.{number}" for number in range(1, 5)}
-ABOVE_REST = ("features", "node", "ops", "config", "client", "process", "cli", "cli_support")
+ABOVE_REST = ("features", "node", "ops", "config", "client", "process", "cli")
 LARGE = Random(0).randbytes(200_000)
 """A body that is stored in chunks."""
 

@@ -21,7 +21,7 @@ from dynamo.kernel.storage.disk.preloader import PREFETCH_BUDGET_MAX, SLOW_S, Pr
 from dynamo.kernel.storage.records.record_reader import RecordReader
 from dynamo.kernel.wire import peer_messages
 from dynamo.runtime.worker_threads import run_inline
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.support.cluster import TestCluster
 from tests.support.disk import BUCKET_ID, DamageHeard, Disk, draft, record
 from tests.support.disk_reads import ReadDisk, lagging_owner, read_from_disk

@@ -12,7 +12,7 @@ from dynamo.kernel.model.formats.versions import NULL
 from dynamo.kernel.model.record import Record, make_draft
 from dynamo.kernel.replica import dead_range_search, scanning
 from dynamo.kernel.wire.peer_messages import Scan
-from dynamo.sim.world.random_lag import RandomLagTracker
+from sim.world.random_lag import RandomLagTracker
 from tests.kernel.coordinator.test_listing import oracle, page, whole
 from tests.support.cluster import TestCluster
 from tests.support.random_seeds import limit_seeds

@@ -9,7 +9,7 @@ from dynamo.kernel.coordinator import replica_lag, scans
 from dynamo.kernel.coordinator.replica_lag import BACKLOG_S, DEPENDENT_S, NO_LAG
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.wire.peer_messages import Scan
-from dynamo.sim.clients.http_client import HttpClient
+from sim.clients.http_client import HttpClient
 from tests.kernel.coordinator.test_dead_ranges import (
     MARKER,
     small_batches,  # noqa: F401

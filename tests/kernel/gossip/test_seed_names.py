@@ -10,7 +10,7 @@ from twisted.internet.address import IPv4Address, IPv6Address
 from dynamo.kernel.gossip.resolver import TTL_S
 from dynamo.kernel.gossip.seeds import SeedResolver
 from dynamo.kernel.settings import Address
-from dynamo.sim.world.reactor import MachineResolver
+from sim.world.reactor import MachineResolver
 from tests.support.cluster import CLUSTER_PORT, SECRET, GossipCluster
 
 IPS = {"n1": "10.0.0.1", "n2": "10.0.0.2", "n3": "10.0.0.3"}

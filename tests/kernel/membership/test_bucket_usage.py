@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet.defer import Deferred
 
-from dynamo.kernel.membership.bucket_usage import BucketUsageSurvey
+from dynamo.kernel.membership.merging.bucket_usage import BucketUsageSurvey
 from dynamo.kernel.wire.control_messages import BucketUsageRead, BucketUsageReply
 from tests.kernel.membership.test_cluster_merger import make_table
 from tests.support.bucket_tables import REAL_MS, play

@@ -9,16 +9,16 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import NotReady, PeerProtocolError
-from dynamo.kernel.membership import cluster_merge
-from dynamo.kernel.membership.bucket_usage import BucketUsageSurvey
-from dynamo.kernel.membership.cluster_merge import ClusterMerger
+from dynamo.kernel.membership.merging import cluster_merge
+from dynamo.kernel.membership.merging.bucket_usage import BucketUsageSurvey
+from dynamo.kernel.membership.merging.cluster_merge import ClusterMerger
 from dynamo.kernel.model import bucket
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import ADMIN, permissions_prefix
-from dynamo.kernel.model.merged_settings import Terms
+from dynamo.kernel.model.merging.merged_settings import Terms
+from dynamo.kernel.model.merging.table_merge import MERGE_PREFIX, Merge
 from dynamo.kernel.model.purge_evidence import JournalCoverage
 from dynamo.kernel.model.reconciliation import RETENTION_MS
-from dynamo.kernel.model.table_merge import MERGE_PREFIX, Merge
 from dynamo.kernel.replica.bucket_sync import handle_bucket_list
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
@@ -26,7 +26,7 @@ from dynamo.kernel.wire.control_messages import JournalRead, JournalReply
 from dynamo.kernel.wire.peer_messages import BucketsReply
 from dynamo.kernel.wire.standing import Standing
 from dynamo.runtime.worker_threads import run_inline
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.kernel.model.test_merge_conflicts import create, describe, edit, plan
 from tests.support.bucket_tables import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
 from tests.support.disk import now

@@ -3,7 +3,7 @@
 import pytest
 
 from dynamo.kernel.membership.layout.progress import LayoutProgress
-from dynamo.sim.clients.http_client import request_bytes
+from sim.clients.http_client import request_bytes
 from tests.support.machine_fleet import MachineFleet
 
 pytestmark = pytest.mark.long

@@ -27,7 +27,7 @@ from dynamo.kernel.wire import peer_messages
 from dynamo.kernel.wire.node_info import DiskSpace, NodeInfo
 from dynamo.kernel.wire.protocol import SPEAKS
 from dynamo.kernel.wire.traffic import TrafficReport
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.support.swim_machine import record
 
 

@@ -24,7 +24,7 @@ from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.kernel.wire import control_messages
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.support.cluster import SECRET, GossipCluster
 from tests.support.logs import hearing
 from tests.support.rings import ask, changes, one_ring, watched

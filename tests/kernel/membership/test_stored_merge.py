@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.kernel.model.table_merge import Merge
+from dynamo.kernel.model.merging.table_merge import Merge
 from tests.kernel.membership.test_cluster_merger import STRANGER, MergingNode
 from tests.kernel.model.test_merge_conflicts import create, describe
 from tests.support.bucket_tables import INTERIM_MS, REAL_MS

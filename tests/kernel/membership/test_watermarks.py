@@ -3,7 +3,7 @@
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records.commit_summary import WATERMARK_PREFIX, CommitWatermarkStore
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 
 
 def origin(commit: int, name: str = "n2", boot: str = "b") -> MessageOrigin:

@@ -7,19 +7,24 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import astuple, replace
 
-from dynamo.kernel.model import merge_conflicts, retention
+from dynamo.kernel.model import retention
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import permissions_prefix
 from dynamo.kernel.model.formats.settings import CONFLICT
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
-from dynamo.kernel.model.merge_conflicts import encode_settled, list_open_differences, read_conflict
-from dynamo.kernel.model.merged_settings import (
+from dynamo.kernel.model.merging import merge_conflicts
+from dynamo.kernel.model.merging.merge_conflicts import (
+    encode_settled,
+    list_open_differences,
+    read_conflict,
+)
+from dynamo.kernel.model.merging.merged_settings import (
     HARMLESS,
     Terms,
     read_settings,
     write_settings,
 )
-from dynamo.kernel.model.table_merge import (
+from dynamo.kernel.model.merging.table_merge import (
     ClusterTable,
     Merge,
     MergeRules,

@@ -3,7 +3,6 @@
 import pytest
 from msgspec.structs import replace
 
-from dynamo.kernel.model import table_merge
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import (
     ADMIN,
@@ -12,10 +11,10 @@ from dynamo.kernel.model.formats.entries import (
     permissions_prefix,
 )
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
-from dynamo.kernel.model.merge_conflicts import MergeFacts, combine_buckets, read_conflict
-from dynamo.kernel.model.merged_settings import Terms, read_settings
-from dynamo.kernel.model.reconciliation import RETENTION_MS
-from dynamo.kernel.model.table_merge import (
+from dynamo.kernel.model.merging import table_merge
+from dynamo.kernel.model.merging.merge_conflicts import MergeFacts, combine_buckets, read_conflict
+from dynamo.kernel.model.merging.merged_settings import Terms, read_settings
+from dynamo.kernel.model.merging.table_merge import (
     MERGE_PREFIX,
     ClusterTable,
     Merge,
@@ -27,6 +26,7 @@ from dynamo.kernel.model.table_merge import (
     preview_table,
     select_revoked_unasked,
 )
+from dynamo.kernel.model.reconciliation import RETENTION_MS
 from tests.kernel.model.test_merge_conflicts import DEFAULT_N, create, describe, edit, merge
 from tests.support.bucket_tables import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
 

@@ -19,10 +19,10 @@ from dynamo.kernel.model.formats.entries import (
     TRUST_PREFIX,
 )
 from dynamo.kernel.model.formats.settings import SETTINGS
-from dynamo.kernel.model.merge_veto import NodeAccess
-from dynamo.kernel.model.merged_settings import Terms, read_settings
-from dynamo.kernel.model.store_meeting import Refusal, judge_meeting
-from dynamo.kernel.model.table_merge import MERGE_PREFIX
+from dynamo.kernel.model.merging.merge_veto import NodeAccess
+from dynamo.kernel.model.merging.merged_settings import Terms, read_settings
+from dynamo.kernel.model.merging.store_meeting import Refusal, judge_meeting
+from dynamo.kernel.model.merging.table_merge import MERGE_PREFIX
 from tests.kernel.model.test_merge_conflicts import create
 from tests.kernel.model.test_store_meeting import (
     OTHER,

@@ -4,8 +4,8 @@ import pytest
 
 from dynamo.kernel.model import retention
 from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX, ISSUER_PREFIX, RESTRICTED_KEY
-from dynamo.kernel.model.merge_veto import list_harms
-from dynamo.kernel.model.merged_settings import Terms
+from dynamo.kernel.model.merging.merge_veto import list_harms
+from dynamo.kernel.model.merging.merged_settings import Terms
 from tests.kernel.model.test_merge_conflicts import create
 from tests.kernel.model.test_merge_safeguards import make_merge
 from tests.kernel.model.test_merge_veto import KEYS, find_veto, grant, make_side, policy

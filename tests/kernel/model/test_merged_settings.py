@@ -19,7 +19,7 @@ from dynamo.features.website.rules import WEBSITE
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
-from dynamo.kernel.model.merged_settings import (
+from dynamo.kernel.model.merging.merged_settings import (
     LEAST_VALUES,
     choose_safe_value,
     list_differing,

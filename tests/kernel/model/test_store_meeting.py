@@ -5,7 +5,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.kernel.model import table_merge
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import (
     ACCESS_KEY_PREFIX,
@@ -20,14 +19,15 @@ from dynamo.kernel.model.formats.entries import (
     permissions_prefix,
 )
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
-from dynamo.kernel.model.merged_settings import Terms
-from dynamo.kernel.model.store_contents import (
+from dynamo.kernel.model.merging import table_merge
+from dynamo.kernel.model.merging.merged_settings import Terms
+from dynamo.kernel.model.merging.store_contents import (
     describe_collisions,
     has_configuration,
     list_collisions,
     list_dropped,
 )
-from dynamo.kernel.model.store_meeting import (
+from dynamo.kernel.model.merging.store_meeting import (
     NAMESAKE_S,
     REPLACEMENT_S,
     Refusal,
@@ -35,7 +35,7 @@ from dynamo.kernel.model.store_meeting import (
     has_names_of_down_members,
     judge_meeting,
 )
-from dynamo.kernel.model.table_merge import ClusterTable, Merge, plan_table_merge
+from dynamo.kernel.model.merging.table_merge import ClusterTable, Merge, plan_table_merge
 from tests.kernel.model.test_merge_conflicts import SETTINGS, create, describe
 from tests.support.bucket_tables import INTERIM_MS, KEY, NOW_MS, REAL_MS, play
 

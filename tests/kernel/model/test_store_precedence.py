@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from dynamo.kernel.model.store_precedence import JOINING_S, SeedHistory, Stance, must_wait
+from dynamo.kernel.model.merging.store_precedence import JOINING_S, SeedHistory, Stance, must_wait
 
 SECONDS = st.sampled_from([0.0, 5.0, 30.0, JOINING_S + 1])
 STANCES = st.builds(

@@ -11,7 +11,7 @@ from dynamo.kernel.model.formats.entries import (
     FORMER_ADMIN,
     permissions_prefix,
 )
-from dynamo.kernel.model.table_merge import ClusterTable, MergeRules
+from dynamo.kernel.model.merging.table_merge import ClusterTable, MergeRules
 from tests.support.bucket_tables import (
     INTERIM_MS,
     KEY,

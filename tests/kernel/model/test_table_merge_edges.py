@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from dynamo.kernel.model import table_merge
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import ADMIN, FORMER_ADMIN, permissions_prefix
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS
+from dynamo.kernel.model.merging import table_merge
+from dynamo.kernel.model.merging.table_merge import MERGE_PREFIX, ClusterTable, MergeRules
 from dynamo.kernel.model.reconciliation import RETENTION_MS, import_cutoff_ms
-from dynamo.kernel.model.table_merge import MERGE_PREFIX, ClusterTable, MergeRules
 from tests.support.bucket_tables import (
     INTERIM_MS,
     NOW_MS,

@@ -22,7 +22,7 @@ from dynamo.kernel.wire.batches import encode_batch
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.peer_messages import ErrorReply
 from dynamo.node.messages import PEER_MESSAGES
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.support.http import Client, request_bytes
 from tests.support.messages import Loner, peer_api
 

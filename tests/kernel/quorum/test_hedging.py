@@ -10,7 +10,7 @@ from dynamo.kernel.quorum import hedging
 from dynamo.kernel.quorum.hedging import JITTER_S, overdue_after_s
 from dynamo.kernel.quorum.latency import HALF_LIFE_S, LOOKUP_COST, PeerLatency
 from dynamo.kernel.quorum.scatter_gather import POSTPONEMENT_MIN_S, HedgedRequest
-from dynamo.sim.world.schedule import VirtualTimeScheduler
+from sim.world.schedule import VirtualTimeScheduler
 
 FAST_S = 0.001
 FROZEN_S = 1e6

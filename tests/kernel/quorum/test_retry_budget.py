@@ -4,7 +4,7 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from dynamo.kernel.quorum.retry_budget import INTERVAL_MIN_S, RetryBudget
-from dynamo.sim.world.schedule import VirtualTimeScheduler
+from sim.world.schedule import VirtualTimeScheduler
 
 
 @pytest.mark.parametrize(("blocked", "per_second"), [(1, 10), (20, 200), (100, 200), (400, 400)])

@@ -15,9 +15,9 @@ from dynamo.kernel.repair import purge_rounds
 from dynamo.kernel.storage.records import purge_journal, set_aside
 from dynamo.kernel.wire.control_messages import JournalRead
 from dynamo.kernel.wire.peer_messages import Read
-from dynamo.sim.clients import requests
-from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
-from dynamo.sim.world.world import World
+from sim.clients import requests
+from sim.clients.erasure_coding import CHUNK_BYTES
+from sim.world.world import World
 from tests.sim.test_cluster_merge import call, start_interim
 from tests.support.machine_fleet import MachineFleet
 from tests.support.random_seeds import repetition

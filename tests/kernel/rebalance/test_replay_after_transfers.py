@@ -4,7 +4,7 @@ from twisted.internet.defer import Deferred
 
 from dynamo.kernel.rebalance.outdated_recovery import AWAITS_TRANSFERS
 from dynamo.kernel.rebalance.partition_pull import PartitionPuller
-from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
+from sim.clients.erasure_coding import CHUNK_BYTES
 from tests.support.rebuild_fleet import RebuildScenarioCluster
 
 KEYS = [f"b/k{number}" for number in range(4)]

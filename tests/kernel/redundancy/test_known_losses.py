@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from dynamo.kernel.ring.source_evidence import SourceEvidence
 from dynamo.kernel.storage.salvage.rebuild import StoreRebuilder
-from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.faults import disks
+from sim.clients.http_client import request_bytes
+from sim.faults import disks
 from tests.support.machine_fleet import MachineFleet
 
 ALL = (1, 2, 3, 4)

@@ -5,9 +5,9 @@ from random import Random
 
 import pytest
 
-from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
-from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.world.world import World
+from sim.clients.erasure_coding import CHUNK_BYTES
+from sim.clients.http_client import request_bytes
+from sim.world.world import World
 from tests.support.machine_fleet import MachineFleet
 
 BODY = bytes(range(251)) * (CHUNK_BYTES // 100)

@@ -16,7 +16,7 @@ from dynamo.kernel.repair.index_retention import (
 from dynamo.kernel.storage.disk.engine import TouchedPages
 from dynamo.kernel.storage.disk.preloader import Preloader
 from dynamo.runtime.worker_threads import run_inline
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.support.disk import build_records, now
 from tests.support.memory_chunks import MemoryChunks
 

@@ -5,8 +5,8 @@ import json
 import pytest
 
 from dynamo.kernel.storage.records import set_aside
-from dynamo.sim.clients.erasure_coding import CHUNK_BYTES
-from dynamo.sim.clients.http_client import request_bytes
+from sim.clients.erasure_coding import CHUNK_BYTES
+from sim.clients.http_client import request_bytes
 from tests.support.machine_fleet import MachineFleet
 
 ALL = (1, 2, 3)

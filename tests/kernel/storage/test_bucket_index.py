@@ -17,7 +17,7 @@ from dynamo.kernel.storage.buckets import index
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.row_codec import BUCKET, FORMAT, RowSeal
 from dynamo.kernel.storage.state.node_state import NodeState
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.support.aged import aged_table, job_tombstones, open_table, plant
 from tests.support.disk import now
 

@@ -18,7 +18,7 @@ from dynamo.kernel.storage.disk import chunks as chunks_module
 from dynamo.kernel.storage.disk import files as files_module
 from dynamo.kernel.storage.disk.chunks import Chunks, FileChunks, digest_of
 from dynamo.runtime.worker_threads import run_inline
-from dynamo.sim.world.disk_chunks import SimChunkFileSystem, SimChunkStore
+from sim.world.disk_chunks import SimChunkFileSystem, SimChunkStore
 from tests.support.memory_chunks import MemoryChunks
 from tests.support.prerequisites import require
 from tests.support.sim_disk import WaitingChunks, step

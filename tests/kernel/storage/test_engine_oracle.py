@@ -16,7 +16,7 @@ from hypothesis.stateful import (
 
 from dynamo.kernel.storage.disk.engine import Engine, Transaction, View
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.support.examples import examples
 from tests.support.sim_disk import WaitingEngine
 

@@ -12,7 +12,7 @@ from dynamo.errors import DynamoError, NoSuchFile, StorageFault, StorageFull
 from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX, TABLES, Engine, Job, Transaction
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from dynamo.kernel.storage.disk.transaction import frees_space
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.support.sim_disk import WaitingEngine
 
 THREADED = ["lmdb"]

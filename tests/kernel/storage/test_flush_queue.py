@@ -16,7 +16,7 @@ from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
 from dynamo.kernel.storage.records import flush_queue
 from dynamo.kernel.wire.peer_messages import ChunksMissing, Merge
 from dynamo.kernel.wire.request_signing import Signer
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.support.disk import BUCKET_ID, Steps, build_records, now, record
 from tests.support.messages import dial
 

@@ -16,7 +16,7 @@ from dynamo.kernel.storage.disk.group_commit import (
     GroupCommitter,
 )
 from dynamo.runtime.worker_threads import run_inline
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.support.disk import Steps
 
 

@@ -10,7 +10,7 @@ from twisted.internet.task import Clock
 from dynamo.errors import NotReady, Overloaded, StorageFault
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.health import HANG_TIMEOUT_S, DiskHealthTracker
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.support.disk import now
 
 

@@ -7,7 +7,7 @@ from dynamo.kernel.model.record import EMPTY
 from dynamo.kernel.storage.records.hints import COUNT_PREFIX, HintStore, target_id
 from dynamo.kernel.storage.records.record_rows import HELD, put_record
 from dynamo.kernel.storage.row_codec import Hint
-from dynamo.sim.world.memory_tables import MemoryTable
+from sim.world.memory_tables import MemoryTable
 from tests.support.disk import BUCKET_ID, Disk, draft, now, record
 from tests.support.receipts import drop_delivered_hints
 

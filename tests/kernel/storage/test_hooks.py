@@ -6,7 +6,7 @@ from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.records import actor_epochs, proposal_rows
 from dynamo.kernel.storage.records.hooks import RecordChange
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.support.disk import BUCKET_ID, Disk, Steps, build_records, now, record
 from tests.support.memory_chunks import MemoryChunks
 

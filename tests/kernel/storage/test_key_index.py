@@ -25,8 +25,8 @@ from dynamo.kernel.storage.records.record_store import RecordStore
 from dynamo.kernel.storage.records.row_repair import CorruptRowRepairer
 from dynamo.kernel.storage.row_codec import RECORD_ROWS
 from dynamo.runtime.worker_threads import run_inline
-from dynamo.sim.world.memory_engine import MemoryEngine
-from dynamo.sim.world.memory_tables import MemoryTable
+from sim.world.memory_engine import MemoryEngine
+from sim.world.memory_tables import MemoryTable
 from tests.support.disk import BUCKET_ID, Disk, draft, now, record
 from tests.support.examples import examples
 

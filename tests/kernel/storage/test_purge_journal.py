@@ -16,7 +16,7 @@ from dynamo.kernel.storage.records.purge_journal import PURGES
 from dynamo.kernel.storage.row_codec import STANDING
 from dynamo.kernel.storage.state.standing_store import STANDING_ROW
 from dynamo.kernel.wire.standing import Standing
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 
 
 def commit(engine, job, *arguments):

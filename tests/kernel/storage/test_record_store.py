@@ -30,7 +30,7 @@ from dynamo.kernel.storage.records.record_rows import RECORDS, put_record
 from dynamo.kernel.storage.records.recount import ReferenceRecounter, needs_recount
 from dynamo.kernel.wire.peer_messages import ChunksKeep, ChunksReply
 from dynamo.runtime.worker_threads import run_inline
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.support.disk import (
     BUCKET_ID,
     Disk,

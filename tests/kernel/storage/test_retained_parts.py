@@ -28,7 +28,7 @@ from dynamo.kernel.storage.records.retained_parts import (
     release_lists,
     retain_joined_part,
 )
-from dynamo.sim.world.memory_tables import MemoryTransaction
+from sim.world.memory_tables import MemoryTransaction
 from tests.support.disk import BUCKET_ID, Disk, draft, record
 
 UPLOAD = CompletedUpload(BUCKET_ID, "file", make_upload_id(1, "0" * 20))

@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from dynamo.kernel.storage.disk.engine import KEY_BYTES_MAX, Transaction, prefix_upper_bound
 from dynamo.kernel.storage.records import row_keys
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.support.examples import examples
 
 BASE = b"baseBASE"

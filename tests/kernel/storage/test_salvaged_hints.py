@@ -8,7 +8,7 @@ from dynamo.kernel.storage.disk.lmdb_file import UnreadableRange
 from dynamo.kernel.storage.records import hints, record_rows, row_keys
 from dynamo.kernel.storage.salvage.rebuild import DERIVED_TABLES, StoreRebuilder
 from dynamo.kernel.storage.salvage.replacement import RebuildInputs, finish_store
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.features.erasure_coding.cluster import CodedCluster
 from tests.support.cluster import TestCluster
 from tests.support.disk import record

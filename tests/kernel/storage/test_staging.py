@@ -16,7 +16,7 @@ from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
 from dynamo.kernel.storage.disk.staging import GROUP_CHUNKS
 from dynamo.kernel.storage.records.chunk_references import change_references
 from dynamo.runtime.worker_threads import Executor, run_inline
-from dynamo.sim.world.memory_engine import MemoryEngine
+from sim.world.memory_engine import MemoryEngine
 from tests.kernel.storage.test_chunks import count_all, file_of, files_in
 from tests.support.disk import Steps, build_records, now, sweep_chunks
 

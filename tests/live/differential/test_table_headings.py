@@ -14,9 +14,9 @@ ALIGNMENT = re.compile(
 ALIGNED_WITHOUT_HEADINGS = {
     "dynamo/cli/commands/ls.py",
     "dynamo/cli/root.py",
-    "dynamo/features/aside/command.py",
-    "dynamo/features/erasure_coding/command.py",
-    "dynamo/features/trace/command.py",
+    "dynamo/cli/commands/aside.py",
+    "dynamo/cli/commands/orphans.py",
+    "dynamo/cli/commands/trace.py",
 }
 
 
@@ -32,11 +32,11 @@ def test_no_table_escapes_the_comparison():
     assert read_tables(ROOT)
     aligning = {
         str(path.relative_to(ROOT))
-        for package in ("cli", "cli_support", "client", "features", "text")
+        for package in ("cli", "client", "features", "text")
         for path in (ROOT / "dynamo" / package).rglob("*.py")
         if ALIGNMENT.search(path.read_text(encoding="utf-8"))
     }
-    assert aligning - ALIGNED_WITHOUT_HEADINGS == {"dynamo/cli_support/terminal.py"}, (
+    assert aligning - ALIGNED_WITHOUT_HEADINGS == {"dynamo/cli/support/terminal.py"}, (
         "Use print_table."
     )
 

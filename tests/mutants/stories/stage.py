@@ -11,11 +11,11 @@ from twisted.internet.defer import Deferred, fail
 
 from dynamo.errors import PeerUnreachable
 from dynamo.kernel.peers.remote import RemoteReplica
-from dynamo.sim.clients import requests
-from dynamo.sim.clients.http_client import request_bytes
-from dynamo.sim.shell import BUCKET, Cluster
-from dynamo.sim.world.reactor import current_machine
-from dynamo.sim.world.world import API_PORT
+from sim.clients import requests
+from sim.clients.http_client import request_bytes
+from sim.shell import BUCKET, Cluster
+from sim.world.reactor import current_machine
+from sim.world.world import API_PORT
 
 STORIES: dict[str, Callable[[], None]] = {}
 """The story that shows each mutant, by the mutant's name."""

@@ -4,8 +4,8 @@ from unittest.mock import patch
 
 from dynamo.features.compaction import copier
 from dynamo.kernel.wire.peer_messages import Merge, Reserve
-from dynamo.sim.clients import requests
-from dynamo.sim.shell import BUCKET
+from sim.clients import requests
+from sim.shell import BUCKET
 from tests.mutants.stories.stage import LARGE, expect, shows, writing
 
 

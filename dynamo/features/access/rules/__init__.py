@@ -16,7 +16,6 @@
 - `named_uploaders`: finds the keys that may upload only because a bucket policy names them
 - `old_formats`: finds stored statements whose meaning has been corrected
 - `identity_policy`, `minio_rules`: key policies, and MinIO's semantics for imported ones
-- `service_accounts`: finds and names the service accounts of a MinIO user
 - `people`: the person behind a session, and the condition keys for their claims
 - `token_groups`: what a statement means if a token lists only some of a person's groups
 - `claim_review`: finds claim keys that do not fit the issuers and trust rules

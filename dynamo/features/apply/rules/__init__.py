@@ -1,1 +1,1 @@
-"""The I/O-free part of `dynamo apply`: from text to a declaration, and from there to requests."""
+"""The I/O-free part of the routes for `dynamo apply`."""

@@ -4,5 +4,4 @@ request           the settings in a request to `/v1`
 values            the settings in responses and audit entries
 validation        the changes that are refused
 warnings          all warnings, including `access_warnings` and `expiry_warnings`
-preview           the outcome of a change, computed without a node
 """

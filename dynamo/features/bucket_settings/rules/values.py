@@ -46,7 +46,11 @@ from dynamo.kernel.model.formats.versions import (
     VERSIONING,
     supports_object_lock,
 )
-from dynamo.kernel.model.merged_settings import PROPERTY_DEFAULTS, list_differing, read_settings
+from dynamo.kernel.model.merging.merged_settings import (
+    PROPERTY_DEFAULTS,
+    list_differing,
+    read_settings,
+)
 from dynamo.text.setting_changes import ChangeWarning, SettingChange
 
 

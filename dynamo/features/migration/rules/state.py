@@ -11,7 +11,7 @@ from dynamo.features.access.rules.bucket_rules import POLICY
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.migration import MIGRATION_RUN, MIGRATION_STATE
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
-from dynamo.kernel.model.merged_settings import Value, read_settings
+from dynamo.kernel.model.merging.merged_settings import Value, read_settings
 
 _Text = Annotated[str, msgspec.Meta(max_length=1024)]
 

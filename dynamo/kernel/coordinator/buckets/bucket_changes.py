@@ -50,7 +50,7 @@ from dynamo.kernel.model.formats.entries import (
     holder_of_permission,
 )
 from dynamo.kernel.model.hybrid_clock import StampClock, wall_ms_of
-from dynamo.kernel.model.merged_settings import Settings, write_settings
+from dynamo.kernel.model.merging.merged_settings import Settings, write_settings
 from dynamo.kernel.replica.local import Handler
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.wire.message import AnyRequest

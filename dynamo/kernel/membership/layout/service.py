@@ -23,7 +23,6 @@ from dynamo.errors import DynamoError, NotReady
 from dynamo.kernel.gossip.swim.member import Role
 from dynamo.kernel.hosts import is_first
 from dynamo.kernel.interfaces import ClusterView, Replica
-from dynamo.kernel.membership.cluster_merge import ClusterMerger
 from dynamo.kernel.membership.founding import FoundingGuard
 from dynamo.kernel.membership.identity import NodeIdentity
 from dynamo.kernel.membership.layout.departure import DepartureCheck
@@ -31,6 +30,7 @@ from dynamo.kernel.membership.layout.host_processes import HostMembers
 from dynamo.kernel.membership.layout.progress import FOLLOW_S, LayoutProgress, ProgressSource
 from dynamo.kernel.membership.layout.proposer import BACKOFF_S, Proposer
 from dynamo.kernel.membership.layout.ring_cache import RingCache
+from dynamo.kernel.membership.merging.cluster_merge import ClusterMerger
 from dynamo.kernel.membership.peer_table import PeerTable
 from dynamo.kernel.model.receipts import TransferReceipt
 from dynamo.kernel.ring.layout.layout import (

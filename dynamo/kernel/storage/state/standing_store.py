@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 from twisted.internet.defer import Deferred, succeed
 
-from dynamo.kernel.model.store_precedence import SeedHistory
+from dynamo.kernel.model.merging.store_precedence import SeedHistory
 from dynamo.kernel.storage.disk.engine import View
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact

@@ -1,0 +1,343 @@
+"""The `dynamo aside` subcommands."""
+
+import json
+import os
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
+from itertools import groupby, islice
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlencode
+
+import click
+from blake3 import blake3
+
+from dynamo.cli.support.command_aliases import AliasGroup
+from dynamo.cli.support.completion import complete_member
+from dynamo.cli.support.local_target import DownloadDirectory, DownloadSink
+from dynamo.cli.support.roster import find_processes
+from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.cli.support.terminal import ProgressBar
+from dynamo.client.failure import EXIT_DENIED, EXIT_USAGE, Failure
+from dynamo.client.node_client import BLOCK_BYTES, NodeAnswer, NodeClient, read_all
+from dynamo.client.paging import paginate
+from dynamo.runtime.paths import exists, has_entries
+from dynamo.text.phrases import escape_control_chars, format_count, render_size
+from dynamo.text.timestamps import timestamp
+
+if TYPE_CHECKING:
+    from dynamo.client.transport import StreamedResponse
+
+Json = dict[str, Any]
+
+INDEX = "index.jsonl"
+RESTORE_BATCH = 32
+RESTORE_POLL_S = 0.5
+
+_node_argument = click.argument("name", metavar="NODE", shell_complete=complete_member)
+_prefix_option = click.option(
+    "--prefix", default="", metavar="BUCKET/KEY", help="Only the files whose names begin with this."
+)
+
+
+@click.group(cls=AliasGroup)
+def command() -> None:
+    """List, restore, export or discard the files that a node has set aside.
+
+    After an eviction or a rollback of its data directory, a node sets files aside if it cannot tell
+    whether they were deleted. It also sets aside late writes to a deleted bucket whose name another
+    bucket has taken. Each may be the last copy of a write.
+    """
+
+
+@command.command("list")
+@_node_argument
+@_prefix_option
+@with_cluster
+def list_set_aside(session: Session, name: str, prefix: str) -> None:
+    """List the set-aside files of a node. With --json, print one object per line."""
+    node = _SetAsideFileLister(session, name)
+    count = 0
+    for file in node.list_files(prefix):
+        count += 1
+        if session.as_json:
+            click.echo(json.dumps(file, ensure_ascii=False))
+        else:
+            line = (
+                f"{timestamp(file['modified_ms'])}  {render_size(file['size']):>9}  "
+                f"{_format_label(file)}"
+            )
+            click.echo(escape_control_chars(f"{line}  {file['fault']}".rstrip()))
+    click.echo(f"Listed {format_count(count, 'set-aside file')}.", err=True)
+    node.require_complete()
+
+
+@command.command()
+@_node_argument
+@_prefix_option
+@with_yes_option
+@with_cluster
+def restore(session: Session, name: str, prefix: str, yes: bool) -> None:
+    """Put the set-aside files of a node back into their buckets.
+
+    They keep their version ids, times, metadata, locks and encryption. A file is skipped, and stays
+    set aside, if its name was written or deleted later. You can repeat the command at any time.
+
+    The files of a deleted bucket go into the current bucket of that name. The command first says
+    who owns that bucket and whether it is public, and asks for confirmation.
+
+    The exit status is 0 only if all files were restored or skipped.
+    """
+    node = _SetAsideFileLister(session, name)
+    if buckets := {file["bucket"] for file in node.list_files(prefix) if file["is_purged"]}:
+        lines = [
+            "Files of deleted buckets go into the current bucket of the same name. They get its "
+            "permissions, and replace older files of the same name.",
+            *(escape_control_chars(node.describe_target(bucket)) for bucket in sorted(buckets)),
+        ]
+        confirm("\n".join(lines) + " Continue?", yes)
+    counts = Counter(restored=0, superseded=0, failed=0)
+    with ProgressBar(session.timing) as bar:
+        for member, files in groupby(node.list_files(prefix), itemgetter("member")):
+            with node.record_outage(member):
+                for state in _restore_files(session, node.client, member, files):
+                    counts[state] += 1
+                    bar.show(f"Restored {format_count(counts['restored'], 'file')}.")
+    for member, page in node.fetch_first_pages().items():
+        if not page["files"]:  # Only the chunks of restored files are left.
+            node.discard(member, page["stamp"])
+    if session.as_json:
+        click.echo(json.dumps(counts))
+    click.echo(f"Restored {format_count(counts['restored'], 'file')}.", err=True)
+    if counts["superseded"]:
+        skipped = format_count(counts["superseded"], "skipped file stays", "skipped files stay")
+        click.echo(f"{skipped} set aside.", err=True)
+    node.require_complete()
+    if counts["failed"]:
+        raise Failure(f"{format_count(counts['failed'], 'file')} could not be restored.")
+
+
+@command.command()
+@_node_argument
+@click.argument("folder", type=click.Path(file_okay=False))
+@_prefix_option
+@with_cluster
+def export(session: Session, name: str, folder: str, prefix: str) -> None:
+    """Save the set-aside files of a node in a new local folder.
+
+    They are saved as files/BUCKET/KEY. Further versions of a name get a suffix, and names that are
+    no valid paths go to other/. The file index.jsonl has the name, metadata and path of each.
+
+    The exit status is 0 only if all files were verified and saved.
+    """
+    if has_entries(folder or ".", if_unknown=True):
+        raise Failure(
+            f"{escape_control_chars(folder)} is not an empty folder. Name a new one.", EXIT_USAGE
+        )
+    node = _SetAsideFileLister(session, name)
+    saved_count = 0
+    failed_count = 0
+    with closing(DownloadDirectory(folder)) as target, ProgressBar(session.timing) as bar:
+        index_scope = ExitStack()
+        index = index_scope.enter_context(target.open_file(INDEX))
+        try:
+            for file in node.list_files(prefix):
+                _export_file(node.client, target, file)
+                index.write(json.dumps(file, ensure_ascii=False).encode() + b"\n")
+                saved_count += not file["fault"]
+                failed_count += bool(file["fault"])
+                bar.show(f"Exported {format_count(saved_count, 'file')}.")
+        finally:
+            index_scope.close()  # Even an incomplete index is kept.
+    os.sync()  # The operator may discard the originals next.
+    if session.as_json:
+        click.echo(json.dumps({"exported": saved_count, "failed": failed_count}))
+    click.echo(
+        f"Exported {format_count(saved_count, 'file')} to {escape_control_chars(folder)}.", err=True
+    )
+    node.require_complete()
+    if failed_count:
+        raise Failure(f"{format_count(failed_count, 'file')} could not be exported. See {INDEX}.")
+
+
+@command.command()
+@_node_argument
+@with_yes_option
+@with_cluster
+def discard(session: Session, name: str, yes: bool) -> None:
+    """Permanently delete all set-aside files of a node."""
+    node = _SetAsideFileLister(session, name)
+    pages = node.fetch_first_pages()
+    count = format_count(sum(page["count"] for page in pages.values()), "set-aside file")
+    if pages:
+        total = render_size(sum(page["size"] for page in pages.values()))
+        warning = f"This deletes {count} ({total}) of {escape_control_chars(name)} for good."
+        advice = "They may be the last copies, which `dynamo aside restore` puts back."
+        confirm(f"{warning} {advice} Continue?", yes)
+    for member, page in pages.items():
+        node.discard(member, page["stamp"])
+    click.echo(f"Discarded {count}.", err=True)
+    node.require_complete()
+
+
+class _SetAsideFileLister:
+    """The member processes of one node. One that is down does not hide the files of the others."""
+
+    def __init__(self, session: Session, name: str) -> None:
+        self.client = session.client()
+        self.members = find_processes(self.client.fetch_cluster().json(), name)
+        self._outages: dict[str, str] = {}
+        self._targets: Json = {}
+
+    def fetch_page(self, member: str, position: dict[str, str]) -> NodeAnswer:
+        return self.client.request("GET", "/v1/aside", {"member": member, **position})
+
+    def fetch_first_pages(self) -> dict[str, Json]:
+        """Return the first page of each member that has anything set aside."""
+        pages = {}
+        for member in self.members:
+            with self.record_outage(member):
+                if (page := self.fetch_page(member, {}).json())["stamp"] is not None:
+                    pages[member] = page
+        return pages
+
+    def discard(self, member: str, stamp: str) -> None:
+        body = {"member": member, "stamp": stamp}
+        while not self.client.request("POST", "/v1/aside/discard", body=body).json()["done"]:
+            pass
+
+    def list_files(self, prefix: str) -> Iterator[Json]:
+        for member in self.members:
+            with self.record_outage(member):
+                fetch = partial(self.fetch_page, member)
+                for page in paginate(fetch, parameter="cursor", field="cursor"):
+                    listing = page.json()
+                    self._targets |= listing["targets"]
+                    for file in listing["files"]:
+                        if f"{file['bucket']}/{file['key']}".startswith(prefix):
+                            yield {"member": member, **file}
+
+    def describe_target(self, bucket: str) -> str:
+        """Say whose bucket would receive the listed files of a deleted bucket of this name."""
+        if (target := self._targets.get(bucket)) is None:
+            return f"The bucket {bucket} does not exist. Create it first."
+        owner = f"the access key {target['owner']}" if target["owner"] else "no access key"
+        access = target["anonymous_access"]
+        if access is None:
+            exposure = "It is public, because this cluster requires no keys."
+        elif access["summary"]:
+            exposure = f"It is public. Clients without a key may: {access['summary']}."
+        elif access["file_acls"]:
+            exposure = "It is not public, but the ACL of a file can make that file public."
+        else:
+            exposure = "It is not public."
+        return f"The bucket {bucket} belongs to {owner}. {exposure}"
+
+    @contextmanager
+    def record_outage(self, member: str) -> Iterator[None]:
+        try:
+            yield
+        except Failure as failure:
+            if failure.code not in ("not_alive", "not_ready"):
+                raise
+            self._outages[member] = (
+                f"{escape_control_chars(member)} could not be asked: {failure.message}"
+            )
+
+    def require_complete(self) -> None:
+        if self._outages:
+            raise Failure("\n".join(self._outages.values()))
+
+
+def _format_label(file: Json) -> str:
+    name = f"{file['bucket']}/{file['key']}"
+    if file["version_id"]:
+        return f"{name} (version {file['version_id']})"
+    return f"{name} (multipart upload or metadata)" if file["is_internal"] else name
+
+
+def _restore_files(
+    session: Session, client: NodeClient, member: str, files: Iterator[Json]
+) -> Iterator[str]:
+    """Restore files of one member, name those that stay set aside, and yield each final state."""
+    running_files: list[Json] = []
+    notes: set[str] = set()
+    while batch := [*running_files, *islice(files, RESTORE_BATCH - len(running_files))]:
+        body = {"member": member, "ids": [file["id"] for file in batch]}
+        outcomes = client.request("POST", "/v1/aside/restore", body=body).json()["outcomes"]
+        running_files = []
+        for file, outcome in zip(batch, outcomes, strict=True):
+            state = outcome["state"]
+            label = _format_label(file)
+            messages = {
+                "superseded": f"Skipped: {label}. It was written or deleted later.",
+                "failed": f"Not restored: {label}. {outcome['reason']}",
+            }
+            if state in messages:
+                click.echo(escape_control_chars(messages[state]), err=True)
+            elif outcome["reason"] and outcome["reason"] not in notes:
+                notes.add(outcome["reason"])
+                click.echo(escape_control_chars(outcome["reason"]), err=True)
+            if state == "running":
+                running_files.append(file)
+            elif state != "gone":
+                yield state
+        if len(running_files) == len(batch):
+            session.timing.sleep(RESTORE_POLL_S)
+
+
+def _export_file(client: NodeClient, target: DownloadDirectory, file: Json) -> None:
+    """Save a file and set its `path`, or else set its `fault`."""
+    try:
+        if not file["fault"]:
+            file["path"] = _save_file(client, target, file)
+    except Failure as failure:
+        is_down = failure.is_temporary or failure.code == "not_alive"
+        if failure.ends_all or failure.exit_code == EXIT_DENIED or is_down:
+            raise
+        file["fault"] = failure.message
+    if file["fault"]:
+        click.echo(
+            escape_control_chars(f"Not exported: {_format_label(file)}. {file['fault']}"), err=True
+        )
+
+
+def _save_file(client: NodeClient, target: DownloadDirectory, file: Json) -> str:
+    """Download a file to the first of its possible paths that is free and valid, and return it."""
+    suffix = blake3(f"{file['member']} {file['id']}".encode()).hexdigest()[:24]
+    preferred_path = f"files/{file['bucket']}/{file['key']}"
+    query = urlencode({"member": file["member"]})
+    with ExitStack() as scope:
+        for path in () if file["is_internal"] else (preferred_path, f"{preferred_path}~{suffix}"):
+            if not exists(os.path.join(target.path, path), if_unknown=True):
+                with suppress(Failure, UnicodeError):
+                    sink = scope.enter_context(target.open_file(path))
+                    break
+        else:
+            path = f"other/{suffix}"
+            sink = scope.enter_context(target.open_file(path))
+        receive = partial(_receive_file, client, file, sink)
+        client.exchange("GET", f"/v1/aside/files/{file['id']}?{query}", {}, receive)
+    return path
+
+
+def _receive_file(
+    client: NodeClient, file: Json, sink: DownloadSink, response: StreamedResponse
+) -> None:
+    if response.status != 200:
+        raise client.make_failure(read_all(response))
+    digest = blake3()
+    remaining_bytes = file["size"]
+    # A node aborts the response at a lost chunk. A retry would take the node for dead.
+    with closing(response), suppress(OSError):
+        while remaining_bytes >= 0 and (block := response.read(BLOCK_BYTES)):
+            sink.write(block)
+            digest.update(block)
+            remaining_bytes -= len(block)
+    if remaining_bytes:
+        raise Failure("The download broke off. If that happens again, a part of the file is lost.")
+    has_digest = len(file["etag"]) == 64 and "-" not in file["etag"] and not file["is_internal"]
+    if has_digest and file["etag"] != digest.hexdigest():
+        raise Failure("Its content does not match its digest.")

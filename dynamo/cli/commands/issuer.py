@@ -1,0 +1,212 @@
+"""`dynamo issuer add`, `ls`, `logout` and `rm`."""
+
+import shlex
+from typing import Any, BinaryIO
+
+import click
+
+from dynamo.cli.keys.key_lookup import Json, fetch_keys
+from dynamo.cli.support.command_aliases import AliasGroup
+from dynamo.cli.support.option_types import DURATION
+from dynamo.cli.support.session import Session, confirm, warn, with_cluster, with_yes_option
+from dynamo.cli.support.terminal import print_table
+from dynamo.client.failure import EXIT_NOT_FOUND, Failure
+from dynamo.client.login import FILE_BYTES_MAX, read_ca
+from dynamo.client.node_client import NodeClient, quote_segment
+from dynamo.features.old_formats.subjects import is_subject_with_name
+from dynamo.text.decoding import decode_text
+from dynamo.text.phrases import (
+    MISSING,
+    escape_control_chars,
+    format_access_key,
+    format_count,
+    render_names,
+)
+
+
+def _read_file(ctx: click.Context, param: click.Parameter, file: BinaryIO | None) -> str | None:
+    if file is None:
+        return None
+    try:
+        text = decode_text(file.read(FILE_BYTES_MAX)).strip()
+    except ValueError:
+        text = ""
+    if not text:
+        raise click.BadParameter("The file is empty, or does not contain text.")
+    return text
+
+
+_FILE: dict[str, Any] = {"type": click.File("rb"), "callback": _read_file, "metavar": "FILE"}
+
+
+def fetch_issuers(client: NodeClient) -> list[Json]:
+    issuers: list[Json] = client.request("GET", "/v1/issuers").json()["issuers"]
+    return issuers
+
+
+@click.group(cls=AliasGroup)
+def command() -> None:
+    """Manage the OpenID Connect issuers whose users can log in."""
+
+
+@command.command("add")
+@click.argument("name")
+@click.argument("url")
+@click.option("--audience", "audiences", multiple=True, help="Accept this audience in STS.")
+@click.option("--client-id", help="Offer single sign-on in the console, as this OAuth client.")
+@click.option("--client-secret-file", "client_secret", help="Secret of that client.", **_FILE)
+@click.option("--scope", "scopes", multiple=True, help="Request this instead of profile and email.")
+@click.option("--ca", metavar="FILE", help="CA certificate, if the nodes do not already trust it.")
+@click.option(
+    "--max-session", type=DURATION, metavar="TIME", help="Limit sessions, to 15m or more."
+)
+@click.option("--internal-url", metavar="URL", help="The nodes reach the issuer at this URL.")
+@click.option("--keys-url", metavar="URL", help="Fetch the signing keys from this URL.")
+@click.option("--token-file", "token", help="Bearer token for fetching the signing keys.", **_FILE)
+@click.option("--keys", help="Use these signing keys (JWKS) instead of fetching them.", **_FILE)
+@click.option(
+    "--relaxed/--strict",
+    default=None,
+    help="Skip or apply the checks of `iat`, `azp`, `iss` and a missing `email_verified`. A new "
+    "issuer is strict, and an existing one keeps its setting.",
+)
+@with_cluster
+def add(session: Session, name: str, url: str, ca: str | None, **options: Any) -> None:
+    """Add an issuer, or replace all its settings and keep its trust rules.
+
+    URL must equal the claim `iss` of its tokens. Give --audience, --client-id, or both. --audience
+    and --scope can be repeated. Nobody gains access until you run `dynamo key trust`.
+    """
+    body = {field: value for field, value in options.items() if value or value is False}
+    body |= {"url": url, "ca": read_ca(ca) if ca else ""}
+    client = session.client()
+    issuers = fetch_issuers(client)
+    response = client.request("PUT", f"/v1/issuers/{quote_segment(name)}", body=body)
+    was_limited = any(issuer["name"] == name and issuer["max_session"] for issuer in issuers)
+    if was_limited and "max_session" not in body:
+        warn("Its sessions are no longer shortened. To keep that, repeat this with --max-session.")
+    message = f"To grant access, run:  dynamo key trust KEY --issuer {name} --claim sub=SUBJECT"
+    if rules := response.json()["rules"]:
+        message = (
+            f"The issuer {name} was updated, and keeps {format_count(len(rules), 'trust rule')}."
+        )
+    session.report_result(response, message)
+
+
+@command.command("ls")
+@with_cluster
+def list_issuers(session: Session) -> None:
+    """List the issuers and their trust rules."""
+    client = session.client()
+    response = client.request("GET", "/v1/issuers")
+    issuers = response.json()["issuers"]
+    if session.as_json or not issuers:
+        advice = "There are no issuers. Add one with `dynamo issuer add`."
+        session.report_result(response, "" if issuers else advice)
+        return
+    rows = [
+        (
+            issuer["name"],
+            issuer["url"],
+            ", ".join(issuer["audiences"]) or MISSING,
+            issuer["client_id"] or MISSING,
+        )
+        for issuer in issuers
+    ]
+    print_table(("NAME", "URL", "AUDIENCES", "CLIENT"), rows)
+    keys = {key["id"]: format_access_key(key["id"], key["name"]) for key in fetch_keys(client)}
+    rules = [
+        (
+            rule["id"],
+            issuer["name"],
+            keys.get(rule["key_id"], rule["key_id"] or "the admin"),
+            " and ".join(map("=".join, rule["claims"].items())),
+        )
+        for issuer in issuers
+        for rule in issuer["rules"]
+    ]
+    if rules:
+        click.echo()
+        print_table(("RULE", "ISSUER", "ACTS AS", "CLAIMS"), rules)
+
+
+@command.command("logout")
+@click.argument("name")
+@click.argument("subject")
+@with_cluster
+def log_out(session: Session, name: str, subject: str) -> None:
+    """End one person's sessions on all nodes, and list the keys that they made.
+
+    NAME is their issuer. SUBJECT is their claim `sub`, as `dynamo audit` shows it, and not their
+    user name. Disable their account at the issuer first, or else they can log in again. If the
+    subject begins with a hyphen, put `--` before it.
+    """
+    client = session.client()
+    response = client.request(
+        "POST", f"/v1/issuers/{quote_segment(name)}/logout", body={"subject": subject}
+    )
+    key_ids = response.json()["keys"]
+    message = f"Any sessions of the subject {subject!r} at {name} have ended. "
+    if key_ids:
+        message += "They may know the secrets of these keys, so rotate or remove them."
+    else:
+        message += "No key records them as its author."
+    session.report_result(response, message)
+    if not key_ids:
+        _warn_of_unknown_subject(client, name, subject)
+    for skipped_issuer in response.json()["skipped_issuers"]:
+        warn(
+            f"The issuer {skipped_issuer} was skipped. It has the same URL, but no signing key "
+            "is known to be the same. If it has the same users, run:  dynamo issuer logout "
+            f"{skipped_issuer} {'-- ' if subject.startswith('-') else ''}{shlex.quote(subject)}"
+        )
+    if key_ids and response.json()["skipped_issuers"]:
+        warn("Keys record only the issuer's URL, so some may be of a namesake at a skipped issuer.")
+    if key_ids and not session.as_json:
+        rows = [(key["name"], key["id"]) for key in fetch_keys(client) if key["id"] in key_ids]
+        print_table(("NAME", "ID"), rows)
+
+
+def _warn_of_unknown_subject(client: NodeClient, name: str, subject: str) -> None:
+    """Warn unless the audit log has the subject. The logout holds in any case."""
+    advice = (
+        "A subject is the claim `sub`, and usually no user name or address. This lists people as "
+        f"SUBJECT at {name} (NAME):  dynamo audit --issuer {name}"
+    )
+    try:
+        urls = {issuer["name"]: issuer["url"] for issuer in fetch_issuers(client)}
+        query = {"key": subject, "issuer": urls.get(name, name)}
+        page = client.request("GET", "/v1/audit", query).json()
+    except Failure as failure:
+        warn(f"It is unknown whether {subject!r} has ever logged in. {failure.message} {advice}")
+        return
+    subjects = {entry.get("subject", "") for entry in page["entries"]}
+    if any(text == subject or is_subject_with_name(text, subject) for text in subjects):
+        return
+    if losses := [*page["silent"], *page["gaps"]]:
+        nodes = render_names(sorted({loss["node"] for loss in losses}))
+        warn(
+            f"It is unknown whether {subject!r} has ever logged in, because the audit entries of "
+            f"{nodes} are missing. The logout holds in any case. {advice}"
+        )
+        return
+    warn(
+        f"The audit log has never seen the subject {subject!r} at {name}, so probably no "
+        f"session has ended. {advice}"
+    )
+
+
+@command.command("rm")
+@click.argument("name")
+@with_yes_option
+@with_cluster
+def remove(session: Session, name: str, yes: bool) -> None:
+    """Remove an issuer and its trust rules, and end their sessions."""
+    client = session.client()
+    issuer = next((issuer for issuer in fetch_issuers(client) if issuer["name"] == name), None)
+    if issuer is None:
+        raise Failure(f"There is no issuer {escape_control_chars(name)}.", EXIT_NOT_FOUND)
+    if issuer["rules"]:
+        rule_count = format_count(len(issuer["rules"]), "trust rule")
+        confirm(f"Remove the issuer {name} with {rule_count}, and end its sessions?", yes)
+    client.request("DELETE", f"/v1/issuers/{quote_segment(name)}")

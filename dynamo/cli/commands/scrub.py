@@ -1,0 +1,246 @@
+"""The subcommand `dynamo scrub`."""
+
+import json
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from functools import partial
+from threading import Lock
+from typing import Any
+
+import click
+
+from dynamo.cli.support.completion import complete_member
+from dynamo.cli.support.known_losses import fetch_known_losses
+from dynamo.cli.support.path_arguments import BUCKET_NAME
+from dynamo.cli.support.roster import (
+    describe_absence,
+    find_processes,
+    list_absent_evicted,
+    list_active_processes,
+)
+from dynamo.cli.support.session import Session, with_cluster
+from dynamo.cli.support.terminal import ProgressBar
+from dynamo.cli.support.threads import run_in_threads
+from dynamo.client.failure import (
+    EXIT_CRITICAL,
+    EXIT_DENIED,
+    EXIT_USAGE,
+    EXIT_WARNING,
+    Failure,
+)
+from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.paging import paginate
+from dynamo.text.phrases import escape_control_chars, format_count, render_size
+
+Json = Mapping[str, Any]
+
+MEMBER_CONCURRENCY = 16
+IDS_PER_REQUEST = 32
+POLL_S = 1.0
+REPAIR_TIMEOUT_S = 20.0
+"""Seconds without a completed repair after which the command stops waiting."""
+
+PROGRESS_INTERVAL_S = 10.0
+"""Seconds between progress lines if the output is not a terminal."""
+
+_ADVICE = {
+    "lost": "Lost files: run `dynamo disk salvage` on a removed disk, or restore them with "
+    "`dynamo backup restore`. `dynamo doctor` says whether and how you can upload them again or "
+    "delete them, which depends on versioning and object lock.",
+    "unavailable": "Unavailable files may be intact. Bring back the nodes and disks that are "
+    "down, fix the read errors, and scrub again.",
+    "degraded": "Degraded files can be read, and their repair continues. `dynamo doctor` shows "
+    "what delays it.",
+}
+
+
+@click.command()
+@click.argument("name", metavar="[NODE]", required=False, shell_complete=complete_member)
+@click.option(
+    "--bucket", type=BUCKET_NAME, metavar="BUCKET", help="Verify only the files of this bucket."
+)
+@with_cluster
+def command(session: Session, name: str | None, bucket: str | None) -> None:
+    """Verify all stored data now, repair it, and list damaged files.
+
+    Every disk of the cluster, or of NODE, is read at full speed until the command ends.
+
+    The exit status is 0 if all was verified and intact. It is 10 if damage was found, even if it is
+    repaired now, or if a node could not be verified. It is 11 if a file cannot be read,
+    or is lost.
+    """
+    client = session.client()
+    members = _list_members(client, name)
+    with ProgressBar(session.timing) as bar:
+        scrub = _ScrubRun(session, bar, bucket, len(members))
+        threads = min(len(members), MEMBER_CONCURRENCY)
+        run_in_threads(members, lambda: partial(scrub.verify, session.client()), threads)
+        scrub.await_repairs(client)
+    result = scrub.result()
+    if name is None and bucket is None:
+        result["redundancy"] = client.request("GET", "/v1/redundancy").json()
+    result["losses"] = fetch_known_losses(client, bucket)
+    if session.as_json:
+        click.echo(json.dumps(result, ensure_ascii=False))
+    else:
+        _print_result(result)
+    click.get_current_context().exit(_exit_status(result))
+
+
+def _list_members(client: NodeClient, name: str | None) -> list[str]:
+    """Return the processes of one node, or of all. No redundancy depends on an evicted one."""
+    cluster = client.fetch_cluster().json()
+    if name is not None:
+        processes = find_processes(cluster, name, "For a bucket, use --bucket.")
+        nodes = [node for node in cluster["members"] if node["name"] == name]
+        return [process for node in nodes for process in list_active_processes(node)] or processes
+    for node in list_absent_evicted(cluster):
+        click.echo(f"{describe_absence(cluster, node['name'])} It is skipped.", err=True)
+    return [process for node in cluster["members"] for process in list_active_processes(node)]
+
+
+class _ScrubRun:
+    """The progress and the findings of one run. Several threads call `verify`."""
+
+    def __init__(
+        self, session: Session, bar: ProgressBar, bucket: str | None, member_count: int
+    ) -> None:
+        self._timing = session.timing
+        self._bar = bar
+        self._member_count = member_count
+        self._scope = {} if bucket is None else {"bucket": bucket}
+        self._lock = Lock()
+        self._reported_at = session.timing.now()
+        self._rows = self._bytes = self._finished_count = 0
+        self._files: dict[str, dict[str, Any]] = {}
+        self._tables = Counter[tuple[str, str]]()
+        self._unverified: dict[str, str] = {}
+
+    def verify(self, client: NodeClient, member: str) -> None:
+        """Scrub one member's whole disk, slice by slice."""
+
+        def fetch(position: dict[str, str]) -> NodeAnswer:
+            query = {"member": member, "cursor": "", **self._scope, **position}
+            return client.request("GET", "/v1/scrub", query)
+
+        try:
+            for response in paginate(fetch, parameter="cursor", field="cursor"):
+                with self._lock:
+                    self._add_slice(member, response.json())
+        except Failure as failure:
+            if failure.exit_code in (EXIT_DENIED, EXIT_USAGE) or failure.code == "no_such_bucket":
+                raise
+            self._unverified[member] = failure.message
+
+    def _add_slice(self, member: str, page: Json) -> None:
+        self._rows += page["rows"]
+        self._bytes += page["bytes"]
+        self._finished_count += page["cursor"] is None
+        self._tables.update({(member, table): count for table, count in page["tables"].items()})
+        if page["refilling"]:
+            self._unverified[member] = "It does not have all its replicas yet. Run `dynamo wait`."
+        for file in page["files"]:
+            file_id = file.pop("id")
+            fault = file.pop("fault")
+            damaged_file = self._files.setdefault(
+                file_id, {**file, "state": "degraded", "faults": {}}
+            )
+            damaged_file["faults"][member] = fault
+        self._show_progress(
+            f"Verified {render_size(self._bytes)} and {format_count(self._rows, 'row')}; "
+            f"{self._finished_count} of {format_count(self._member_count, 'disk')} done; "
+            f"{format_count(len(self._files), 'damaged file')}."
+        )
+
+    def _show_progress(self, message: str) -> None:
+        self._bar.show(message)
+        if (
+            not self._bar.is_visible
+            and self._timing.now() >= self._reported_at + PROGRESS_INTERVAL_S
+        ):
+            self._reported_at = self._timing.now()
+            click.echo(message, err=True)
+
+    def await_repairs(self, client: NodeClient) -> None:
+        """Update the state of each damaged file, for as long as repairs make progress."""
+        pending = list(self._files)
+        deadline = self._timing.now() + REPAIR_TIMEOUT_S
+        while pending:
+            self._show_progress(f"Repairing {format_count(len(pending), 'file')}.")
+            self._timing.sleep(POLL_S)
+            for start in range(0, len(pending), IDS_PER_REQUEST):
+                self._update_states(client, pending[start : start + IDS_PER_REQUEST])
+            degraded_ids = [
+                file_id for file_id in pending if self._files[file_id]["state"] == "degraded"
+            ]
+            if len(degraded_ids) < len(pending):
+                deadline = self._timing.now() + REPAIR_TIMEOUT_S
+            pending = degraded_ids if self._timing.now() < deadline else []
+
+    def _update_states(self, client: NodeClient, ids: Sequence[str]) -> None:
+        states = client.request("POST", "/v1/scrub/files", body={"ids": ids}).json()["states"]
+        for file_id, state in zip(ids, states, strict=True):
+            self._files[file_id]["state"] = "repaired" if state == "healthy" else state
+
+    def result(self) -> dict[str, Any]:
+        tables = sorted(self._tables.items())
+        return {
+            "rows": self._rows,
+            "bytes": self._bytes,
+            "files": sorted(self._files.values(), key=lambda file: (file["bucket"], file["key"])),
+            "tables": [{"member": m, "table": t, "corrupt_rows": n} for (m, t), n in tables],
+            "unverified": dict(sorted(self._unverified.items())),
+        }
+
+
+def _exit_status(result: Json) -> int:
+    redundancy = result.get("redundancy", {"state": "healthy", "settled": True})
+    states = {subject["state"] for subject in (*result["files"], redundancy)}
+    if result["losses"] or states & {"lost", "unavailable"}:
+        return EXIT_CRITICAL
+    is_clean = not (result["files"] or result["tables"] or result["unverified"])
+    return 0 if is_clean and redundancy["settled"] else EXIT_WARNING
+
+
+def _print_result(result: Json) -> None:
+    for file in result["files"]:
+        click.echo(escape_control_chars(_describe_file(file)))
+    for table in result["tables"]:
+        advice = "If the next scrub reports this again, replace that disk."
+        if table["table"] == "aside":
+            advice = "Export its set-aside files with `dynamo aside export`, and discard them."
+        click.echo(
+            escape_control_chars(
+                f"{table['member']} has {format_count(table['corrupt_rows'], 'corrupt row')} in "
+                f"table {table['table']}. {advice}"
+            )
+        )
+    for member, reason in result["unverified"].items():
+        click.echo(escape_control_chars(f"{member} was not fully verified. {reason}"))
+    states = Counter(file["state"] for file in result["files"])
+    counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
+    click.echo(
+        f"Verified {render_size(result['bytes'])} and {format_count(result['rows'], 'row')}. "
+        f"Damaged files: {counts or 'none'}."
+    )
+    if redundancy := result.get("redundancy"):
+        click.echo(
+            escape_control_chars(
+                " ".join([f"Redundancy: {redundancy['state']}.", *redundancy["reasons"]])
+            )
+        )
+    for loss in result["losses"]:
+        click.echo(f"{escape_control_chars(loss)} No scrub can list them. See `dynamo doctor`.")
+    for state, advice in _ADVICE.items():
+        if state in states:
+            click.echo(advice)
+
+
+def _describe_file(file: Json) -> str:
+    name = f"{file['bucket']}/{file['key']}"
+    if file["version_id"]:
+        name += f" (version {file['version_id']})"
+    elif file["is_internal"]:
+        name += " (multipart upload or metadata)"
+    faults = " ".join(f"{member}: {fault}" for member, fault in sorted(file["faults"].items()))
+    return f"{file['state']:11}  {name}  {faults}"

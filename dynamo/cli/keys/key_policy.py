@@ -1,0 +1,225 @@
+"""The subcommands `dynamo key policy` and `dynamo key check`."""
+
+import json
+from typing import Any, BinaryIO
+
+import click
+
+from dynamo.cli.keys.key_lookup import (
+    Json,
+    describe_grants,
+    fetch_keys,
+    find_key,
+    select_key,
+    warn_if_open,
+)
+from dynamo.cli.keys.service_account_rules import format_accounts, list_service_accounts
+from dynamo.cli.keys.service_accounts import warn_of_accounts, with_accounts_option
+from dynamo.cli.support.path_arguments import parse_path
+from dynamo.cli.support.session import Session, warn, with_cluster
+from dynamo.client.failure import EXIT_USAGE, Failure
+from dynamo.client.node_client import NodeClient, quote_segment
+from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX, parse_document
+from dynamo.features.access.rules.policy_changes import list_key_policy_warnings
+from dynamo.features.access.rules.policy_conditions import PolicyError
+from dynamo.text.decoding import BadText, decode_text
+from dynamo.text.json_text import compact_json
+from dynamo.text.phrases import escape_control_chars
+
+_FILE_BYTES_MAX = 50 * POLICY_BYTES_MAX
+"""A printed policy is much larger than the stored one, because it is indented."""
+
+_EMPTY_POLICY = '{"Version": "2012-10-17", "Statement": []}'
+
+
+@click.command("policy")
+@click.argument("key")
+@click.argument("file", type=click.File("rb"), required=False)
+@click.option("--remove", is_flag=True, help="Remove the policy. The key's grants stay.")
+@with_accounts_option
+@with_cluster
+def policy(
+    session: Session, key: str, file: BinaryIO | None, remove: bool, includes_accounts: bool
+) -> None:
+    """Show, replace or remove the IAM policy of a key.
+
+    KEY is its name or id. FILE has the new policy as JSON; - is standard input. An Allow adds to
+    the key's grants, and a Deny overrides every permission. With --service-accounts, each account
+    keeps its session policy and MinIO's evaluation rules.
+    """
+    if file is not None and remove:
+        raise click.UsageError("Give either FILE or --remove.")
+    if includes_accounts and file is None and not remove:
+        raise click.UsageError("--service-accounts needs FILE or --remove.")
+    client = session.client()
+    keys = fetch_keys(client)
+    access_key = select_key(keys, key)
+    if file is None and not remove:
+        _print_policy(access_key["policy"], as_json=session.as_json)
+        _print_warnings(access_key["policy"])
+        return
+    path = f"/v1/keys/{quote_segment(access_key['id'])}/policy"
+    text = _EMPTY_POLICY if file is None else read_policy_file(file)
+    if file is None:
+        client.request("DELETE", path)
+    else:
+        _send_policy(client, path, text)
+        warn_if_open(client)
+    stored_policy = find_key(client, access_key["id"])["policy"]
+    if session.as_json:
+        _print_policy(stored_policy, as_json=True)
+    click.echo(f"The policy is {'removed' if remove else 'set'}.", err=True)
+    _print_warnings(stored_policy)
+    documents = (
+        p["documents"].values() if p else () for p in (access_key["policy"], stored_policy)
+    )
+    for warning in list_key_policy_warnings(access_key["id"], *documents):
+        warn(escape_control_chars(warning.message))
+    if (access_key["policy"] or {}).get("minio_user"):
+        warn(
+            "The imported policies, including any session policy, are gone. MinIO's evaluation "
+            "rules no longer apply to this key, and later imports keep this change."
+        )
+    if access_key["disabled"]:
+        click.echo("Warning: The key stays disabled until an import enables it.", err=True)
+    if grants := ", ".join(describe_grants(access_key)):
+        click.echo(f"The key keeps these grants: {escape_control_chars(grants)}", err=True)
+    accounts = list_service_accounts(keys, access_key["id"])
+    if includes_accounts:
+        _set_inherited_policies(client, accounts, text)
+    else:
+        warn_of_accounts(session, access_key["id"], accounts, "keep their permissions")
+
+
+def _set_inherited_policies(client: NodeClient, accounts: list[Json], text: str) -> None:
+    """Change as many accounts as possible. Raise `Failure` if one is left."""
+    failed_accounts = []
+    for account in accounts:
+        label = f"The service account {format_accounts([account])}"
+        try:
+            _send_policy(client, f"/v1/keys/{quote_segment(account['id'])}/inherited-policy", text)
+        except Failure as failure:
+            failed_accounts.append(account)
+            message = f"{label}: {failure.message}"
+        else:
+            grants = ", ".join(describe_grants(account))
+            message = (
+                f"{label} follows the change{grants and f', and keeps its grants: {grants}'}. "
+                "By MinIO's rules, its permissions for a file also cover the old versions."
+            )
+        click.echo(escape_control_chars(message), err=True)
+    if names := escape_control_chars(format_accounts(failed_accounts)):
+        raise Failure(
+            f"These service accounts may have their old permissions: {names}. "
+            "`dynamo key policy KEY FILE` replaces the whole policy of one."
+        )
+
+
+def read_policy_file(file: BinaryIO) -> str:
+    """Return the text of a policy, compacted if need be. Raise `Failure` unless it is an object."""
+    too_large = Failure(f"A policy has at most {POLICY_BYTES_MAX} bytes.", EXIT_USAGE)
+    data = file.read(_FILE_BYTES_MAX + 1)
+    if len(data) > _FILE_BYTES_MAX:
+        raise too_large
+    try:
+        text = decode_text(data)
+        text = _unwrap_policy(parse_document(text)) or text
+        text = text.encode(errors="backslashreplace").decode()  # It may have lone surrogates.
+        parse_document(text)
+    except BadText as error:
+        raise Failure(f"The policy {error}.", EXIT_USAGE) from None
+    except PolicyError as error:
+        raise Failure(str(error), EXIT_USAGE) from None
+    if len(text.encode()) > POLICY_BYTES_MAX:
+        text = compact_json(json.loads(text))
+    if len(text.encode()) > POLICY_BYTES_MAX:
+        raise too_large
+    return text
+
+
+def _unwrap_policy(document: Json) -> str | None:
+    """Return the policy in what `--json` has printed for a bucket or a key, if it is that."""
+    if document["Statement"] or document.get("session") or document.get("minio_user"):
+        return None
+    texts = document.get("documents")
+    text = texts.get("") if isinstance(texts, dict) and len(texts) == 1 else document.get("policy")
+    return text if isinstance(text, str) else None
+
+
+def _send_policy(client: NodeClient, path: str, text: str) -> None:
+    content = json.dumps(parse_document(text), ensure_ascii=False).encode(errors="backslashreplace")
+    if len(content) > POLICY_BYTES_MAX:
+        content = text.encode()
+    headers = {"Content-Type": "application/json", "Content-Length": str(len(content))}
+    client.request("PUT", path, blocks=lambda: (content,), headers=headers)
+
+
+def _print_warnings(key_policy: Json | None) -> None:
+    for warning in (key_policy or {}).get("warnings", ()):
+        warn(escape_control_chars(warning))
+
+
+def _print_policy(key_policy: Json | None, *, as_json: bool) -> None:
+    if as_json:
+        click.echo(json.dumps(key_policy))
+    elif key_policy is None:
+        click.echo("The key has no policy.", err=True)
+    else:
+        if key_policy["minio_user"]:
+            click.echo(
+                f"Imported from the MinIO user {escape_control_chars(key_policy['minio_user'])}.",
+                err=True,
+            )
+        sections = [
+            (name and f"Policy {name}:", text) for name, text in key_policy["documents"].items()
+        ]
+        if key_policy["session"]:
+            sections.append(("Session policy:", key_policy["session"]))
+        for title, text in sections:
+            if title:
+                click.echo(escape_control_chars(title), err=True)
+            click.echo(json.dumps(json.loads(text), indent=2))
+
+
+@click.command("check")
+@click.argument("key")
+@click.argument("action")
+@click.argument("path", required=False)
+@click.option(
+    "--context",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="The value of a condition key, such as aws:SourceIp=192.0.2.7.",
+)
+@with_cluster
+def check(
+    session: Session, key: str, action: str, path: str | None, context: tuple[str, ...]
+) -> None:
+    """Check whether a key may perform an action, and show why.
+
+    ACTION is an S3 action such as s3:GetObject, or read, write, delete or list. PATH is BUCKET,
+    BUCKET/FILE or BUCKET/PREFIX. The exit status is 0 if the request is allowed, and 1 if denied.
+    """
+    if not all("=" in pair for pair in context):
+        raise click.BadParameter("Write it as NAME=VALUE.", param_hint="'--context'")
+    body: dict[str, Any] = {
+        "action": action,
+        "context": dict(pair.split("=", 1) for pair in context),
+    }
+    if path:
+        target = parse_path(path.removeprefix("arn:aws:s3:::"))
+        body |= {"bucket": target.bucket, "key": target.key}
+    client = session.client()
+    response = client.request(
+        "POST", f"/v1/keys/{quote_segment(find_key(client, key)['id'])}/check", body=body
+    )
+    result = response.json()
+    if session.as_json:
+        session.print_response(response)
+    else:
+        verdict = "Allowed" if result["allowed"] else "Denied"
+        click.echo(f"{verdict} by {escape_control_chars(result['reason'])}.")
+    if missing_keys := escape_control_chars(", ".join(result["missing_context"])):
+        click.echo(f"Warning: Checked without a value for {missing_keys}. See --context.", err=True)
+    if not result["allowed"]:
+        click.get_current_context().exit(1)

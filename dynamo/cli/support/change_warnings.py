@@ -1,0 +1,14 @@
+"""Prints the warnings in a node's response to a change."""
+
+from collections.abc import Collection
+
+from dynamo.cli.support.session import warn
+from dynamo.client.node_client import NodeAnswer
+from dynamo.text.phrases import escape_control_chars
+
+
+def print_warnings(response: NodeAnswer, *, except_for: Collection[str] = ()) -> None:
+    """Print the warnings, except for the settings that the user has already confirmed."""
+    for warning in response.json().get("warnings", ()):
+        if warning["setting"] not in except_for:
+            warn(escape_control_chars(warning["message"]))

@@ -1,1 +1,0 @@
-"""The subcommands `dynamo key`, `dynamo token` and `dynamo link`."""

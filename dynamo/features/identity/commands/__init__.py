@@ -1,1 +1,0 @@
-"""`dynamo issuer`, and the subcommands `trust` and `untrust` of `dynamo key`."""

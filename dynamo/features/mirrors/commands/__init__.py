@@ -1,1 +1,0 @@
-"""The `dynamo mirror` and `dynamo remote` commands."""
