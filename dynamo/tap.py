@@ -27,6 +27,7 @@ from twisted.python import usage
 from twisted.python.components import Componentized
 
 from dynamo import log
+from dynamo.common.paths import exists
 from dynamo.config import Config, ConfigError, load, restart_request
 from dynamo.config.cluster_name import adopt_name
 from dynamo.config.container import is_in_container, record_host
@@ -52,7 +53,6 @@ from dynamo.process.signals import exit_normally_when_stopped, install_signal_ha
 from dynamo.runtime import stalls
 from dynamo.runtime.heap_cleaner import clean_heap_regularly
 from dynamo.runtime.node_reactor import IRealReactor
-from dynamo.runtime.paths import exists
 
 if TYPE_CHECKING:
     from dynamo.node import Node

@@ -108,7 +108,7 @@ def test_no_module_takes_an_unreadable_path_for_an_absent_one() -> None:
         for path in MODULES
         for match in HIDES_ERRORS.finditer(re.sub("`.*?`", "", path.read_text()))
     ]
-    assert uses == [], "Use dynamo.runtime.paths."
+    assert uses == [], "Use dynamo.common.paths."
 
 
 RECORDS = "dynamo/kernel/storage/records/"

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.bounds import BoundedMap, backoff
+from dynamo.common.bounds import BoundedMap, backoff
 
 STEPS = st.tuples(st.sampled_from(["set", "touch", "pop"]), st.integers(0, 5), st.integers(1, 12))
 

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 import yaml
 
+from dynamo.api.model import DiskSpace
 from dynamo.cli.rollout.__main__ import command as rollout
 from dynamo.cli.rollout.__main__ import read_authorities
 from dynamo.config import Config, load
 from dynamo.config.client_certificates import derive_client_ca_pems
-from dynamo.kernel.wire.node_info import DiskSpace
 from tests.support.launcher import ROOT
 from tests.support.releases import BY_NAME
 from tests.support.s3 import S3Cluster

@@ -18,8 +18,8 @@ from msgspec.structs import replace
 from bench.aging.cluster import AgingCluster
 from bench.harness.direct_fill import AT_ONCE
 from bench.harness.nodes import wait_for_ring
+from dynamo.api.audit import AuditEntry
 from dynamo.config.schema import LogConfig
-from dynamo.features.audit.rules import AuditEntry
 from dynamo.features.audit.segments import AuditSegmentStore
 from dynamo.kernel.model.formats import upload_names
 from dynamo.kernel.model.formats.versions import make_version_id, record_key

@@ -11,7 +11,7 @@ from http.client import HTTPException, HTTPSConnection
 from typing import TYPE_CHECKING, NamedTuple
 
 from dynamo.cli.support.session import Session
-from dynamo.runtime.paths import exists
+from dynamo.common.paths import exists
 from dynamo.runtime.systemd_service import add_service_variables
 from dynamo.text.phrases import escape_control_chars, render_duration, render_names, render_size
 

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from dynamo.bounds import backoff
 from dynamo.cli.support.session import Session
 from dynamo.client.node_client import NodeAnswer, NodeClient, read_all
+from dynamo.common.bounds import backoff
 from dynamo.features.record_transfer.rules.protocol import (
     MEDIA_TYPE,
     ContentWanted,

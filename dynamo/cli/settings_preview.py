@@ -7,6 +7,8 @@ from typing import Any
 import attrs
 import msgspec
 
+from dynamo.api.buckets import BucketChangeJson
+from dynamo.api.settings import SettingsChange
 from dynamo.features.access.rules import cors
 from dynamo.features.access.rules.acl import EVERYBODY, Acl, Grant, encode_acl
 from dynamo.features.access.rules.bucket_rules import (
@@ -14,7 +16,7 @@ from dynamo.features.access.rules.bucket_rules import (
     OWNERSHIP,
     rules_from_properties,
 )
-from dynamo.features.bucket_settings.rules.request import SettingsChange
+from dynamo.features.bucket_settings.rules.request import encode_documents
 from dynamo.features.bucket_settings.rules.validation import check_documents
 from dynamo.features.bucket_settings.rules.values import describe_settings, list_changes
 from dynamo.features.bucket_settings.rules.warnings import (
@@ -39,7 +41,7 @@ from dynamo.kernel.model.formats.versions import (
     VERSIONING,
 )
 from dynamo.kernel.model.merging.merged_settings import PROPERTY_DEFAULTS
-from dynamo.rest.bucket_properties import BucketChangeJson, overlay_documents
+from dynamo.rest.bucket_properties import apply_change, overlay_documents
 from dynamo.text.setting_changes import ChangeWarning, SettingChange
 
 Json = Mapping[str, Any]
@@ -75,8 +77,8 @@ def preview_change(
     properties = {field: value for field, value in body.items() if field in _PROPERTIES}
     settings = {field: value for field, value in body.items() if field not in _PROPERTIES}
     try:
-        new = msgspec.convert(properties, BucketChangeJson).apply_to(old or BucketProperties())
-        documents = msgspec.convert(settings, SettingsChange).documents(new)
+        new = apply_change(msgspec.convert(properties, BucketChangeJson), old or BucketProperties())
+        documents = encode_documents(msgspec.convert(settings, SettingsChange), new)
     except msgspec.ValidationError as error:
         raise InvalidSetting(f"{error}.") from None
     check_documents(name, new, documents)
@@ -97,7 +99,7 @@ def preview_change(
 def _read_state(name: str, current: Json) -> BucketProperties:
     properties = BucketProperties(**{f: current[f] for f in _PROPERTIES if f in current})
     settings = {field: current[field] for field in _REVERSIBLE_FIELDS if field in current}
-    documents = msgspec.convert(settings, SettingsChange).documents(properties)
+    documents = encode_documents(msgspec.convert(settings, SettingsChange), properties)
     documents[VERSIONING] = _VERSIONING_TEXTS[current.get("versioning", "off")]
     documents[OWNERSHIP] = current.get("ownership") or ""
     for field in (cors.CORS, WEBSITE):

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from dynamo.common.paths import is_file
 from dynamo.config import Config, ConfigError, load
 from dynamo.config.environment import apply_overrides, variable_for_setting
 from dynamo.config.first_start import MEMBERS_CA_FILE, with_effective_secret
@@ -15,7 +16,6 @@ from dynamo.config.secret_folder import SecretFolder
 from dynamo.config.validation import is_secret
 from dynamo.config.variables import VARIABLE, find_templates, find_unset_variable
 from dynamo.config.yaml_text import parse_yaml, read_text
-from dynamo.runtime.paths import is_file
 
 PLACEHOLDER = "9c41e7b05a2df8361be4c7903fa5d28e6b17c0f94a3d825e7c6b10f9a4d3e852"
 """It is strong enough for every setting, and is never stored or sent."""

@@ -3,11 +3,11 @@
 from collections.abc import Callable, Mapping
 from math import ceil
 
-from dynamo.bounds import backoff
 from dynamo.client.failure import Failure
 from dynamo.client.network_errors import NetworkError, Unreachable
 from dynamo.client.node_list import NodeList, display_url
 from dynamo.client.queue_wait import QueueTimeout
+from dynamo.common.bounds import backoff
 
 ROUNDS_MAX = 5
 """The maximum number of rounds over the addresses."""

@@ -4,9 +4,9 @@ import secrets
 from collections.abc import Mapping
 from typing import Any
 
-from dynamo.bounds import backoff
 from dynamo.client.attempts import BACKOFF_S, ROUNDS_MAX
 from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.common.bounds import backoff
 
 
 def with_idempotency_key(headers: Mapping[str, str]) -> dict[str, str]:

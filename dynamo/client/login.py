@@ -20,8 +20,8 @@ from urllib.parse import urlsplit
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_list import is_loopback
 from dynamo.client.user_files import locate_user_file
-from dynamo.runtime.atomic_file import replace_file
-from dynamo.runtime.paths import exists
+from dynamo.common.atomic_file import replace_file
+from dynamo.common.paths import exists
 from dynamo.text.credentials import normalize_key
 from dynamo.text.decoding import BOM, decode_text
 from dynamo.text.pem import read_certificates

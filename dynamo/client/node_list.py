@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.known_members import CachedCluster, MemberCache
-from dynamo.runtime.local_addresses import is_local_address
+from dynamo.common.local_addresses import is_local_address
 from dynamo.text.decoding import has_unexpanded_variable, unquote
 from dynamo.text.redaction import redact_url
 from dynamo.text.releases import OLDEST_RELEASE

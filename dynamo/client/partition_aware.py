@@ -11,7 +11,6 @@ from urllib.parse import quote, unquote_to_bytes, urlsplit
 
 import msgspec
 
-from dynamo.bounds import BoundedMap
 from dynamo.client.balanced_client import BalancedClient
 from dynamo.client.balanced_nodes import BalancedNodeList
 from dynamo.client.failure import Failure
@@ -19,7 +18,9 @@ from dynamo.client.login import Login
 from dynamo.client.network_errors import ErrorAdvice, NetworkError
 from dynamo.client.node_client import PROBE_TIMEOUT_S, Timing, read_all
 from dynamo.client.node_list import is_loopback, node_url
-from dynamo.kernel.ring.ring import partition_of
+from dynamo.common.bounds import BoundedMap
+
+from ..api.partitions import partition_of
 
 REFRESH_S = 10.0
 """How long a bucket's ring, or the lack of one, is cached. The paper uses the same interval."""

@@ -12,13 +12,13 @@ from collections.abc import Sequence
 
 import msgspec
 
+from dynamo.common.paths import exists
 from dynamo.config.first_start import other_seeds, with_effective_secret
 from dynamo.config.schema import Config
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.config.seed_inquiry import is_certified_by, probe_cluster_name
 from dynamo.kernel.settings import Address, ClusterConfig
 from dynamo.kernel.wire.member_certificates import make_ca_certificate
-from dynamo.runtime.paths import exists
 
 ADOPTED_NAME_FILE = "adopted_name"
 """The file under `secrets/` with the cluster name adopted from the seeds."""

@@ -12,12 +12,12 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
+from dynamo.common import paths
 from dynamo.config import webhooks
 from dynamo.config.schema import UNKNOWN_SOURCE, ConfigError
 from dynamo.config.validation import RULES, describe_value, is_file, is_secret, is_text_setting
 from dynamo.config.variables import VARIABLE, as_template, find_templates
 from dynamo.config.yaml_text import find_key_location, parse_yaml, parse_yaml_value, read_text
-from dynamo.runtime import paths
 from dynamo.text.decoding import unquote
 
 SOURCE = "environment"

@@ -9,13 +9,13 @@ from itertools import count, filterfalse
 from pathlib import Path
 from typing import Any
 
+from dynamo.common.atomic_file import replace_file
+from dynamo.common.paths import exists
 from dynamo.config.schema import Config
 from dynamo.config.secret_folder import SecretFolder
 from dynamo.config.yaml_file import resolve_config
 from dynamo.config.yaml_text import dump_yaml, parse_yaml, read_text
 from dynamo.kernel.settings import Address
-from dynamo.runtime.atomic_file import replace_file
-from dynamo.runtime.paths import exists
 
 PORTS = ("api", "cluster", "s3")
 """The `listen` settings that are opened to other machines. `listen.admin` is left unchanged."""

@@ -18,6 +18,7 @@ from shlex import quote
 import attrs
 import msgspec
 
+from dynamo.common.paths import exists, is_file
 from dynamo.config.client_certificates import derive_client_ca_pems
 from dynamo.config.rotated_secrets import RotatedSecrets
 from dynamo.config.schema import Config, ConfigError
@@ -28,7 +29,6 @@ from dynamo.config.store_memory import describe_lost_store, read_store_memory
 from dynamo.config.yaml_text import read_text
 from dynamo.kernel.settings import Address
 from dynamo.kernel.wire.member_certificates import make_ca_certificate
-from dynamo.runtime.paths import exists, is_file
 
 MEMBERS_CA_FILE = "members.pem"
 """The members' CA file under `secrets/`, written as soon as the node uses a secret."""

@@ -14,10 +14,10 @@ from typing import Any
 
 import msgspec
 
+from dynamo.common.paths import exists, is_dir
 from dynamo.config.environment import add_error_location
 from dynamo.config.schema import Config, ConfigError
 from dynamo.kernel.settings import Address
-from dynamo.runtime.paths import exists, is_dir
 
 _BIND_PROBLEMS = {
     errno.EADDRINUSE: "is in use by another process; if that is not this node, use another port",

@@ -6,7 +6,7 @@ also works for services and containers.
 
 from pathlib import Path
 
-from dynamo.runtime.paths import exists
+from dynamo.common.paths import exists
 
 POLL_INTERVAL_S = 1.0
 """The interval at which a node polls for the marker file."""

@@ -13,10 +13,10 @@ from typing import Any
 
 import msgspec
 
+from dynamo.common.paths import is_file
 from dynamo.config.schema import Config, ConfigError
 from dynamo.config.validation import check_setting, is_secret
 from dynamo.config.variables import VARIABLE, Template
-from dynamo.runtime.paths import is_file
 from dynamo.text.decoding import decode_text
 
 FILE_BYTES_MAX = 64 * 1024

@@ -24,6 +24,7 @@ from pathlib import Path
 import attrs
 import msgspec
 
+from dynamo.common.atomic_file import chown_like, replace_file
 from dynamo.config.client_certificates import has_same_authorities
 from dynamo.config.rotated_secrets import RotatedSecrets
 from dynamo.config.schema import ConfigError
@@ -31,7 +32,6 @@ from dynamo.config.secret_files import has_bom, read_secret
 from dynamo.config.validation import check_setting
 from dynamo.config.verbatim import needs_legacy_parsing
 from dynamo.kernel.storage.disk.files import check_writable, make_private_directory, suggest_remedy
-from dynamo.runtime.atomic_file import chown_like, replace_file
 
 SECRET_BYTES = 32
 

@@ -13,10 +13,10 @@ from shlex import quote
 
 import msgspec
 
+from dynamo.common.atomic_file import replace_file
+from dynamo.common.paths import exists, is_file
 from dynamo.config.environment import variable_for_setting
 from dynamo.config.schema import Config
-from dynamo.runtime.atomic_file import replace_file
-from dynamo.runtime.paths import exists, is_file
 from dynamo.runtime.systemd_service import MEMORY_VARIABLE
 
 _DESCRIPTOR_FOLDERS = (Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd"))

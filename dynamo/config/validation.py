@@ -15,6 +15,7 @@ from typing import Any
 
 import attrs
 
+from dynamo.api.limits import TOKEN_CHARS_MIN
 from dynamo.config.member_settings import PORT_STEP, member_config
 from dynamo.config.schema import BootstrapConfig, Config, ConfigError
 from dynamo.errors import BadRequest
@@ -108,7 +109,6 @@ _POSITIVE = "a whole number of 1 or more"
 _FACTOR = "a number above 0"
 _COUNT = "a whole number of 1 or more, or quorum"
 
-TOKEN_CHARS_MIN = 16
 _TOKEN = SettingRule(
     f"a string of at least {TOKEN_CHARS_MIN} characters",
     "a long random string, or null for none",

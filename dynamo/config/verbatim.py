@@ -10,11 +10,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from dynamo.common.atomic_file import replace_file
+from dynamo.common.paths import exists, is_file
 from dynamo.config.schema import ConfigError
 from dynamo.config.validation import is_text_setting
 from dynamo.config.variables import expand_variables, find_templates, find_unset_variable
-from dynamo.runtime.atomic_file import replace_file
-from dynamo.runtime.paths import exists, is_file
 
 VERBATIM_FILE = "verbatim"
 FILE_HEADER = (

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from dynamo.common.paths import exists, is_dir
 from dynamo.config.container import (
     adopt_volume_name,
     advertise_host_name,
@@ -42,7 +43,6 @@ from dynamo.config.verbatim import (
 )
 from dynamo.config.yaml_text import parse_yaml, read_text
 from dynamo.kernel.storage.disk.files import suggest_remedy
-from dynamo.runtime.paths import exists, is_dir
 from dynamo.runtime.systemd_sandbox import explain_protection
 
 NO_FILE = os.devnull

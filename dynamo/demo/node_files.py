@@ -12,9 +12,9 @@ from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
+from dynamo.common.paths import exists
 from dynamo.config import Address, Config, load
 from dynamo.errors import OperationRefused
-from dynamo.runtime.paths import exists
 
 NODES_MAX = 9
 """The maximum number of demo nodes. More would need ports that other programs may use."""

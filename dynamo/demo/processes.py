@@ -17,8 +17,8 @@ from twisted.internet.protocol import Factory, connectionDone
 from twisted.protocols.basic import LineOnlyReceiver
 from twisted.python.failure import Failure
 
+from dynamo.common.paths import exists
 from dynamo.config import Config
-from dynamo.runtime.paths import exists
 
 TAIL_BYTES = 4096
 KILL_AFTER_GRACE = 5.0

@@ -13,11 +13,11 @@ from typing import Any, Literal
 
 import msgspec
 
+from dynamo.api.errors import PROBLEM_TYPE, ProblemDocument
 from dynamo.errors import CallersFault, DynamoError
 
 JSON = b"application/json"
 PROBLEM_JSON = b"application/problem+json"
-PROBLEM_TYPE = "urn:dynamo:problem:"
 UNEXPECTED_DETAIL = "This node had an unexpected error. Its log has the details."
 
 RETRY_AFTER = (b"Retry-After", b"1")
@@ -61,24 +61,6 @@ class HttpResponse(msgspec.Struct, frozen=True):
     """The error that the body describes."""
 
 
-class ProblemDocument(msgspec.Struct, omit_defaults=True):
-    """An error under `/v1` (RFC 9457)."""
-
-    type: str
-    """`urn:dynamo:problem:` followed by the error code."""
-
-    title: str
-    status: int
-    detail: str
-    """A human-readable explanation of what happened and what to do."""
-
-    code: str
-    """A stable, machine-readable error code, such as `no_such_bucket`."""
-
-    subject: str = ""
-    """What some errors are about, such as the name of an unknown parameter."""
-
-
 class FailureJson(msgspec.Struct):
     """An error outside `/v1`."""
 
@@ -96,6 +78,8 @@ class FailureJson(msgspec.Struct):
 def json_response(
     value: Any, status: int = 200, headers: list[tuple[bytes, bytes]] | None = None
 ) -> HttpResponse:
+    if status == 204:
+        return HttpResponse(status, headers or [])
     return HttpResponse(
         status, [(b"Content-Type", JSON), *(headers or ())], msgspec.json.encode(value)
     )

@@ -5,7 +5,7 @@ from typing import Literal, get_args
 
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.log import make_logger
 
 OptionKind = Literal["parameter", "header", "element", "field"]

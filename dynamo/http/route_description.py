@@ -1,12 +1,9 @@
-"""The `@describe` decorator, which declares a route's permission, balancing and OpenAPI metadata.
+"""The `@describe` decorator, which declares a route's permission, balancing, headers and errors.
 
-    @app.route("/v1/keys", methods=["POST"])
-    @describe("Keys", balancing="once", body=_NewKey, responses={201: MadeKeyJson})
-    async def create_key(self, request: Request) -> HttpResponse:
-        '''Create an access key.'''
+    @describe("Keys", needs="owner", balancing="once", errors=(NoSuchKey,))
 
-The handler's name becomes the operation id, and its docstring the public description. `query` and
-`body` must match what it passes to `read_query` and `read_json`. The handler is not wrapped.
+`dynamo.rest.serving` adds what `dynamo.api` declares. The forms and the pages, which only browsers
+use, have `@app.route` instead, and name their `body` and `responses` here.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -66,7 +63,7 @@ def documented(annotation: Any, description: str, **constraints: Any) -> Any:
 
 @attrs.frozen
 class ResponseSpec:
-    """A documented response. `description` defaults to the docstring of the body type."""
+    """A documented response. A success has the declared reply, and its docstring, by default."""
 
     body: Body | None = None
     description: str = ""
@@ -82,7 +79,7 @@ def _to_response_specs(responses: Mapping[int, type | ResponseSpec]) -> dict[int
 
 @attrs.frozen
 class RouteDescription:
-    """A route's permission, balancing and OpenAPI metadata. Apply it below `@app.route`."""
+    """A route's permission, balancing and OpenAPI metadata."""
 
     tag: Tag
 
@@ -91,13 +88,15 @@ class RouteDescription:
 
     balancing: Balancing = attrs.field(kw_only=True)
 
-    responses: Mapping[int, ResponseSpec] = attrs.field(converter=_to_response_specs, kw_only=True)
+    responses: Mapping[int, ResponseSpec] = attrs.field(
+        converter=_to_response_specs, kw_only=True, factory=dict
+    )
     """Responses by status. A bare type means a JSON body of that type."""
 
     path: ParameterTypes = _NO_PARAMETERS
     """The variables of the route other than `bucket` and `key`."""
 
-    query: ParameterTypes = _NO_PARAMETERS
+    query: type | None = None
     headers: ParameterTypes = _NO_PARAMETERS
     body: Body | None = None
 
@@ -106,9 +105,6 @@ class RouteDescription:
     fixed code, pass an instance."""
 
     error_headers: Mapping[int, ParameterTypes] = frozendict()
-
-    required_query: Sequence[str] = ()
-    """The names in `query` without which the handler refuses a request."""
 
     lists_one_folder: bool = False
     """True for a listing that policies see with the delimiter `/`."""

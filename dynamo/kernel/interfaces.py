@@ -11,19 +11,16 @@ from typing import Literal, Protocol
 import attrs
 from twisted.internet.defer import Deferred
 
+from dynamo.api.model import DiskSpace, Liveness, Moving, Progress
 from dynamo.kernel.quorum.latency import PeerLatency
-from dynamo.kernel.ring.layout.data_requirements import Moving
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.layout.layout import Layout
-from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
-from dynamo.kernel.wire.node_info import DiskSpace, NodeInfo
+from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.traffic import TrafficReport
 from dynamo.runtime.memory_budget import MemoryBudget
-
-Liveness = Literal["alive", "suspect", "dead", "left"]
 
 
 @attrs.frozen(kw_only=True)

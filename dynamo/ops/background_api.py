@@ -5,18 +5,18 @@ from functools import partial
 
 import attrs
 import msgspec
-from msgspec import UNSET, UnsetType
 
+from dynamo.api import node as api
+from dynamo.api.model import TaskStatus, ThrottleStatus
 from dynamo.errors import CallersFault, NotReady
-from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe, documented
 from dynamo.http.site import ApiRoutes
-from dynamo.kernel.background.runner import Runner, TaskStatus, ThrottleStatus
+from dynamo.kernel.background.runner import Runner
 from dynamo.kernel.model.names import decode_path
 from dynamo.ops.cluster.addressee import NODE_HEADER, OTHER_NODE, require_addressee
 from dynamo.ops.processes import HostProcesses
-from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.rest.serving import serve
 from dynamo.rest.write_headers import reject_unsupported_headers
 from dynamo.text.phrases import format_names
 
@@ -40,26 +40,10 @@ class _ProcessTasks(msgspec.Struct):
     admission: ThrottleStatus
 
 
-@attrs.frozen
-class _Task(TaskStatus):
-    """A background task of a node."""
-
-    processes: dict[str, TaskStatus] | UnsetType = UNSET
-    """The status in each process, if the node has several."""
-
-
-class _BackgroundJson(msgspec.Struct):
-    """The background tasks and their time budget."""
-
-    tasks: list[_Task]
-    admission: ThrottleStatus
-
-
 _DESCRIBE_COMMAND = describe(
     "Node",
     balancing="once",
     path={"task": documented(str, "The name of a task in `/v1/background`.")},
-    responses={200: _Task},
     headers=NODE_HEADER,
     errors=(NoSuchTask, OTHER_NODE),
 )
@@ -80,17 +64,11 @@ class BackgroundApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/background", methods=["GET"])
+    @serve(app, api.list_tasks, ignores_query=True)
     @describe(
-        "Node",
-        needs="observe",
-        balancing="repeat",
-        headers=NODE_HEADER,
-        responses={200: _BackgroundJson},
-        errors=(OTHER_NODE,),
+        "Node", needs="observe", balancing="repeat", headers=NODE_HEADER, errors=(OTHER_NODE,)
     )
-    async def list_tasks(self, request: Request) -> HttpResponse:
-        """List the background tasks of this node."""
+    async def list_tasks(self, request: Request) -> api.BackgroundJson:
         require_addressee(request, self.processes.process_name)
         reports = _decode_reports(await self.processes.query_all("background"))
         by_task: dict[str, dict[str, TaskStatus]] = {}
@@ -101,31 +79,27 @@ class BackgroundApi:
             (work.admission for work in reports.values()), key=lambda throttle: throttle.share
         )
         tasks = [_task_json(statuses) for statuses in by_task.values()]
-        return json_response(_BackgroundJson(tasks, lowest_budget))
+        return api.BackgroundJson(tasks, lowest_budget)
 
-    @app.route("/v1/background/<task>/pause", methods=["POST"])
+    @serve(app, api.pause_task)
     @_DESCRIBE_COMMAND
-    async def pause_task(self, request: Request, task: str) -> HttpResponse:
-        """Pause a task until it is resumed or the node restarts."""
+    async def pause_task(self, request: Request, task: str) -> api.TaskJson:
         return await self._send_command(request, "pause", task)
 
-    @app.route("/v1/background/<task>/hurry", methods=["POST"])
+    @serve(app, api.hurry_task)
     @_DESCRIBE_COMMAND
-    async def hurry_task(self, request: Request, task: str) -> HttpResponse:
-        """Run a task without throttling until its work is done."""
+    async def hurry_task(self, request: Request, task: str) -> api.TaskJson:
         return await self._send_command(request, "hurry", task)
 
-    @app.route("/v1/background/<task>/resume", methods=["POST"])
+    @serve(app, api.resume_task)
     @_DESCRIBE_COMMAND
-    async def resume_task(self, request: Request, task: str) -> HttpResponse:
-        """Return a paused or unthrottled task to normal scheduling."""
+    async def resume_task(self, request: Request, task: str) -> api.TaskJson:
         return await self._send_command(request, "resume", task)
 
     async def _send_command(
         self, request: Request, command: str, encoded_name: str
-    ) -> HttpResponse:
+    ) -> api.TaskJson:
         """Pause, hurry or resume a task in all processes. Raise `NoSuchTask` if it is unknown."""
-        read_query(request, NO_PARAMETERS)
         reject_unsupported_headers(request.head.fields)
         require_addressee(request, self.processes.process_name)
         name = decode_path(encoded_name.encode())
@@ -139,7 +113,7 @@ class BackgroundApi:
             process: msgspec.json.decode(body, type=TaskStatus)
             for process, body in responses.items()
         }
-        return json_response(_task_json(tasks))
+        return _task_json(tasks)
 
     async def _encode_task_report(self, _: str) -> bytes:
         tasks = [self.runner.status(name) for name in self.runner.names]
@@ -174,12 +148,14 @@ def _decode_reports(responses: Mapping[str, bytes]) -> dict[str, _ProcessTasks]:
     }
 
 
-def _task_json(by_process: Mapping[str, TaskStatus]) -> _Task:
+def _task_json(by_process: Mapping[str, TaskStatus]) -> api.TaskJson:
     """Return a task's host-wide status, with a breakdown if there are several processes."""
     statuses = list(by_process.values())
     if len(statuses) == 1:
-        return _Task(**attrs.asdict(statuses[0]))
-    return _Task(**attrs.asdict(_merge_statuses(statuses)), processes=dict(by_process))
+        return api.TaskJson(**msgspec.structs.asdict(statuses[0]))
+    return api.TaskJson(
+        **msgspec.structs.asdict(_merge_statuses(statuses)), processes=dict(by_process)
+    )
 
 
 def _merge_statuses(statuses: Sequence[TaskStatus]) -> TaskStatus:

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import attrs
 from msgspec.structs import replace
 
+from dynamo.common.paths import is_dir
 from dynamo.config import Config
 from dynamo.config.cluster_name import adopt_name
 from dynamo.config.first_start import prepare_secrets
@@ -23,7 +24,6 @@ from dynamo.http.certificates import load_client_port_cert
 from dynamo.kernel.peers.member_tls import member_certificate
 from dynamo.kernel.storage.directory.opening import check_directory, check_directory_writable
 from dynamo.kernel.storage.disk.files import check_writable, suggest_remedy
-from dynamo.runtime.paths import is_dir
 
 
 @attrs.define(eq=False, repr=False)

@@ -9,7 +9,7 @@ import re
 
 from dynamo.errors import BadRequest
 from dynamo.http.request import Request
-from dynamo.rest.parameters import parse_urlencoded
+from dynamo.rest.queries import parse_urlencoded
 from dynamo.rest.write_headers import read_small_body, reject_unsupported_headers
 
 BODY_BYTES_MAX = 64 * 1024

@@ -11,12 +11,13 @@ import attrs
 from msgspec import UNSET
 from msgspec.structs import replace
 
+from dynamo.api.buckets import BucketChangeJson
 from dynamo.errors import BucketExists, NoSuchBucket
 from dynamo.http.request import AuditNote, Request
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import Attempt
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.rest.bucket_properties import BucketChangeJson, overlay_documents
+from dynamo.rest.bucket_properties import apply_change, list_differences, overlay_documents
 from dynamo.rest.parameters import IDEMPOTENCY_HEADER, read_idempotent_attempt
 from dynamo.rest.permissions import permissions_of
 from dynamo.rest.warning_header import add_warning_header
@@ -62,7 +63,7 @@ class BucketEditor:
         Return what `put_bucket` does.
         """
         permissions = permissions_of(self._request)
-        properties = change.apply_to(BucketProperties(owner=permissions.owner_of_new_bucket()))
+        properties = apply_change(change, BucketProperties(owner=permissions.owner_of_new_bucket()))
 
         def check_client_left() -> bool:
             # Another client may have created the bucket since the first check.
@@ -71,7 +72,7 @@ class BucketEditor:
 
         def confirm(old: BucketProperties) -> BucketProperties:
             self._discard_creation()
-            if differences := change.list_differences(old):
+            if differences := list_differences(change, old):
                 raise BucketExists(
                     self._name,
                     f"It has another value for {', '.join(differences)}, and a PUT changes "
@@ -103,7 +104,7 @@ class BucketEditor:
         """Update the given properties. Raises what `BucketCoordinator.change_properties` does."""
 
         def edit(old: BucketProperties) -> BucketProperties:
-            new = change.apply_to(old)
+            new = apply_change(change, old)
             self._record(old, new)
             return new
 
@@ -112,7 +113,7 @@ class BucketEditor:
             bucket = await self._begin_preview()
             if not bucket.exists:
                 raise NoSuchBucket(self._name)
-            return await self._preview(bucket, change.apply_to(bucket.properties))
+            return await self._preview(bucket, apply_change(change, bucket.properties))
         self._coordinator.replicas.require_joined()
         bucket = await self._coordinator.buckets.change_properties(
             self._name,
@@ -162,7 +163,7 @@ class BucketEditor:
 
     async def _review(self, change: BucketChangeJson) -> None:
         """Require the permission to make the bucket public, and check the space for `n`."""
-        properties = change.apply_to(BucketProperties())
+        properties = apply_change(change, BucketProperties())
         if properties.public:
             permissions_of(self._request).require("ShareBucket", self._name)
         if (review := self._coordinator.extensions.settings) is not None and change.n is not UNSET:

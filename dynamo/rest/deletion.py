@@ -13,7 +13,6 @@ from dynamo.rest.parameters import read_idempotent_attempt
 from dynamo.rest.permissions import permissions_of
 from dynamo.runtime.outcomes import gather_in_batches
 
-LISTED_FILES_MAX = 1000
 LIST_BYTES_MAX = 4 * 1024 * 1024
 
 

@@ -5,9 +5,9 @@ Any key can send a body, and it is decoded on the reactor, so all work on it is 
 
 import difflib
 from codecs import BOM_UTF8
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from types import UnionType
 from typing import Annotated, Any, Union, get_args, get_origin
 
@@ -17,7 +17,6 @@ from msgspec import inspect
 from dynamo.errors import BadRequest
 from dynamo.http.browser_guard import require_json
 from dynamo.http.request import Request
-from dynamo.rest.parameters import read_query
 from dynamo.rest.warning_header import send_warnings
 from dynamo.rest.write_headers import NO_HEADERS, read_small_body, reject_unsupported_headers
 from dynamo.text.decoding import decode_text, has_unexpanded_variable, parse_json
@@ -65,15 +64,12 @@ async def read_json[T](
     *,
     code: str = "bad_body",
     label: str = "body",
-    query: Collection[str] = (),
     headers: frozenset[bytes] = NO_HEADERS,
 ) -> T:
     """Decode the JSON body into the struct `body_type`. An empty body yields the defaults.
 
-    Parameters not in `query` are rejected: an ignored `?cancel=true` would start a decommission.
-    So are significant headers not in `headers`.
+    Significant headers that are not in `headers` are rejected.
     """
-    read_query(request, query)
     reject_unsupported_headers(request.head.fields, headers)
     body = await read_small_body(request, bytes_max, label)
     request.access.confirm()
@@ -83,6 +79,11 @@ async def read_json[T](
     content = decode_body(body, body_type, code, coercion)
     send_warnings(request, coercion.warnings)
     return content
+
+
+def json_up_to(bytes_max: int) -> Callable[[Request, Any], Awaitable[Any]]:
+    """Return a `read_json` with another limit than the usual one."""
+    return partial(read_json, bytes_max=bytes_max)
 
 
 def decode_body[T](

@@ -1,28 +1,12 @@
 """The object locks that listings show, as far as the client may read them."""
 
 import attrs
-import msgspec
-from msgspec import UNSET, UnsetType
 
+from dynamo.api.locks import ListedLocks, ListedRetention
 from dynamo.kernel.model.documents import Documents, text_of
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
-from dynamo.rest.parameters import Timestamp
 from dynamo.rest.permissions import ClientPermissions
 from dynamo.text.timestamps import TIMESTAMP_MAX_MS, timestamp
-
-
-class ListedRetention(msgspec.Struct):
-    mode: str
-    until: Timestamp
-
-
-class ListedLocks(msgspec.Struct):
-    """The locks of a version. One that the client may not read is omitted."""
-
-    retention: ListedRetention | UnsetType | None = UNSET
-    """None if there is none, or if it has ended."""
-
-    legal_hold: bool | UnsetType = UNSET
 
 
 @attrs.frozen

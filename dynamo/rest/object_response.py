@@ -8,11 +8,12 @@ the truncation.
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import lru_cache
-from typing import Annotated, Any
+from typing import Any
 from wsgiref.handlers import format_date_time
 
 import msgspec
 
+from dynamo.api.fields import Binary
 from dynamo.errors import MissingChunks, PreconditionFailed, QuorumNotMet, UnreadableContent
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
@@ -65,7 +66,6 @@ It excludes those that a browser may render as a page: `video/a+xml`, or `video/
 
 Headers = list[tuple[bytes, bytes]]
 
-Binary = Annotated[str, msgspec.Meta(extra_json_schema={"format": "binary"})]
 ANY_CONTENT = {OCTET_STREAM: Binary, "*/*": Any}
 """The OpenAPI body type for file content."""
 

@@ -13,12 +13,12 @@ The admin may configure all buckets, but may not read or write files.
 from collections.abc import Mapping, Sequence
 from typing import cast
 
+from dynamo.api.buckets import AnonymousAccess
 from dynamo.http.request import EVERYBODY, Identity, Request
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import PermissionGuard
 from dynamo.kernel.model.documents import Documents
 from dynamo.kernel.model.record import Version
-from dynamo.rest.anonymous_access import AnonymousAccess
 
 
 class ClientPermissions(Identity):

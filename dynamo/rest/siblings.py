@@ -9,6 +9,7 @@ from urllib.parse import quote
 import msgspec
 from werkzeug.http import parse_accept_header
 
+from dynamo.api.files import LinkedSibling, SiblingJson
 from dynamo.errors import NoSuchVersion
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, documented
@@ -32,7 +33,6 @@ from dynamo.rest.object_response import (
     node_headers,
     stream_body,
 )
-from dynamo.rest.parameters import Timestamp
 from dynamo.rest.permissions import permissions_of
 from dynamo.text.timestamps import timestamp
 
@@ -43,27 +43,6 @@ SIBLING_COUNT: ParameterTypes = {
 
 _BUFFER_BYTES = 64 * 1024
 """Small parts are sent together. An error before the first write still gets a proper status."""
-
-
-class SiblingJson(msgspec.Struct):
-    """A sibling: one of several concurrently written values of a file."""
-
-    id: str
-    """The sibling's ID. Pass it as `?version=` under /v1 to get the content."""
-
-    node: str
-    modified: Timestamp
-    size: int
-    etag: str
-    clock: dict[str, int]
-    """The sibling's dot: the node that recorded the write, and that node's counter."""
-
-
-class LinkedSibling(SiblingJson):
-    """A sibling with its URL."""
-
-    url: str
-    """The download path. It returns 404 once a write has replaced this sibling."""
 
 
 def list_siblings(versions: tuple[Version, ...]) -> list[SiblingJson]:

@@ -15,6 +15,7 @@ import re
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 
+from dynamo.api.limits import CONTENT_TYPE_CHARS_MAX
 from dynamo.errors import BadRequest, MetadataTooLarge, UnsupportedFeature
 from dynamo.http.request import Request
 from dynamo.http.request_body import read_all
@@ -27,7 +28,6 @@ from dynamo.kernel.model.formats.metadata import (
 )
 from dynamo.rest.conditional_requests import reject_unsupported_conditions
 from dynamo.rest.digests import format_header_name, with_digest_checks, with_signed_hash_check
-from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
 from dynamo.runtime.worker_threads import Executor
 from dynamo.text.cache_control import is_stored_cache_control
 

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path, PurePath
 
-from dynamo.runtime.paths import lexists, list_matching
+from dynamo.common.paths import lexists, list_matching
 from dynamo.text.systemd import suggest_unit_change
 
 CGROUPS = Path("/proc/self/cgroup")

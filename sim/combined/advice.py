@@ -9,8 +9,7 @@ from collections.abc import Iterable, Sequence
 
 import attrs
 
-from dynamo.ops.problems.api import ProblemJson
-from dynamo.ops.problems.rules.snapshot import Subject
+from dynamo.api.problems import ProblemJson, Subject
 from sim.combined.ledger import ClientFile
 
 

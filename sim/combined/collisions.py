@@ -8,9 +8,9 @@ from random import Random
 import attrs
 import msgspec
 
+from dynamo.api.problems import ProblemJson
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
-from dynamo.ops.problems.api import ProblemJson
 from sim.combined.advice import Advice
 from sim.combined.cluster import DataDirectory, OperatedCluster
 from sim.combined.durability import DurabilityChecker

@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Sequence
 from math import inf
 
+from dynamo.api.problems import ProblemJson
 from dynamo.kernel.hosts import host_of
-from dynamo.ops.problems.api import ProblemJson
 from sim.combined.advice import Advice, has_command
 from sim.combined.cluster import OperatedCluster
 from sim.combined.durability import DurabilityChecker

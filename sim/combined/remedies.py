@@ -13,6 +13,7 @@ from urllib.parse import quote
 import attrs
 import msgspec
 
+from dynamo.api.problems import ProblemJson
 from dynamo.kernel.assembly.background import RESUME
 from dynamo.kernel.background.snapshot_hold import HOLD_CLAUSE, HOLD_REASON
 from dynamo.kernel.hosts import host_of
@@ -23,7 +24,6 @@ from dynamo.kernel.rebalance.partition_pull import DISK_FULL_MESSAGE
 from dynamo.kernel.replica.headroom import PAUSED_MESSAGE
 from dynamo.kernel.ring.capacity import compute_headroom
 from dynamo.kernel.storage.directory.decisions import KEEP_RECORDS, RECLAIM_NAME
-from dynamo.ops.problems.api import ProblemJson
 from sim.combined.access_check import AccessCheck
 from sim.combined.advice import Advice, has_command
 from sim.combined.client import CHUNKS_MAX, FileClient, list_served

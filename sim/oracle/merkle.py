@@ -9,8 +9,8 @@ from itertools import combinations
 
 import attrs
 
+from dynamo.api.partitions import position
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.ring.ring import position
 from dynamo.kernel.storage.records import record_rows
 from dynamo.kernel.storage.records.merkle_index import MerkleIndex
 from dynamo.kernel.storage.records.record_rows import RECORDS

@@ -11,7 +11,7 @@ from twisted.internet.interfaces import IConnector, IDelayedCall, IListeningPort
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from dynamo.bounds import backoff
+from dynamo.common.bounds import backoff
 from sim.world.network import Link, SocketOwner
 from sim.world.tcp import TcpEndpoint
 from sim.world.tcp_pipe import RESET

@@ -5,13 +5,13 @@ from typing import Any, cast
 
 from twisted.internet.defer import Deferred, succeed
 
+from dynamo.api.model import DiskSpace
 from dynamo.errors import StorageFault, StorageFull
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.storage.records import record_rows
 from dynamo.kernel.storage.records.fragment_rows import FRAGMENTS
 from dynamo.kernel.storage.row_codec import FRAGMENT
-from dynamo.kernel.wire.node_info import DiskSpace
 from sim.world.disk import SimDisk, SimulatedDrive
 from sim.world.disk_chunks import BlockingCall, SimChunkStore
 from sim.world.disk_timing import DiskThreadScheduler, Scheduler

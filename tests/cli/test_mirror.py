@@ -5,7 +5,7 @@ import json
 import msgspec
 import pytest
 
-from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
+from dynamo.api.deliveries import DeliveryStatus
 from tests.support.scripted_node import Reply, ScriptedNode, run_command
 
 PATH = "/v1/buckets/docs/mirrors/m"

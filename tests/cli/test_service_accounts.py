@@ -9,11 +9,12 @@ import msgspec
 import pytest
 from click.testing import Result
 
+from dynamo.api.keys import ServiceAccount
 from dynamo.cli.keys.key_import import import_key
 from dynamo.cli.keys.minio_export import make_root_key
 from dynamo.client.node_client import NodeClient
 from dynamo.client.node_list import NodeList
-from dynamo.features.access.rules.entries import KeyPolicy, ServiceAccount, StoredKey
+from dynamo.features.access.rules.entries import KeyPolicy, StoredKey
 from dynamo.features.access.rules.identity_policy import evaluate_key_policy
 from dynamo.features.access.rules.statements import PolicyRequest
 from tests.cli.test_key_policies import export_of, key, outcomes, run_import, stored

@@ -9,9 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dynamo.api.partitions import position
 from dynamo.kernel.merkle import LEAVES_IN_ALL, MASK, TreeShape, fingerprint, update_leaf
 from dynamo.kernel.model.record import Record, make_draft
-from dynamo.kernel.ring.ring import Ring, RingMember, position
+from dynamo.kernel.ring.ring import Ring, RingMember
 
 SHAPES = st.sampled_from([1, 8, 1024, 4096, 2**15, 2**20]).map(TreeShape.for_partitions)
 KEYS = st.binary(min_size=1, max_size=6)

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
+from dynamo.api.model import DiskSpace
 from dynamo.cli.capacity import capacity_lines
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
-from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.capacity.store import USAGE_HISTORY_KEY
 from tests.support.s3 import S3Cluster
 

@@ -4,9 +4,10 @@ import json
 from types import SimpleNamespace
 from typing import Any
 
+from dynamo.api.redundancy import FailureTolerance, Partitions
 from dynamo.ops.events.cluster_watch import ROUND_S, ClusterStatePublisher
 from dynamo.ops.events.event_log import EventLog
-from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, Problem
+from dynamo.ops.problems.rules.snapshot import Problem
 from tests.support.cluster import GossipCluster
 from tests.support.cluster_node import TestNode
 

@@ -2,15 +2,16 @@
 
 import attrs
 
+from dynamo.api.model import DiskSpace
+from dynamo.api.redundancy import Partitions
 from dynamo.features.multicore.host_problems import merge_problems
 from dynamo.kernel.events import NoticeReport
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.quorum.counting import describe_faults
-from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.cluster.host_status import host_statuses
 from dynamo.ops.events.deduplication import NoticeDeduplicator
 from dynamo.ops.problems.rules.cluster_rules import find_problems
-from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot, Partitions, PeerSnapshot
+from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot, PeerSnapshot
 from tests.support.surveys import availability_of
 
 

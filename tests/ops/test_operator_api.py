@@ -9,12 +9,12 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from dynamo.http.errors import PROBLEM_TYPE
+from dynamo.api.errors import PROBLEM_TYPE
+from dynamo.api.model import DiskSpace
 from dynamo.http.site import site
 from dynamo.kernel.background.admission import AdmissionControl
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.kernel.wire.traffic import TrafficReport
 from dynamo.ops.background_api import BackgroundApi
 from dynamo.ops.cluster.member_json import member_json

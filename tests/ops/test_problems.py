@@ -6,16 +6,11 @@ from typing import Any
 import attrs
 import pytest
 
+from dynamo.api.problems import Remedy
+from dynamo.api.redundancy import Partitions
 from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
 from dynamo.ops.problems.rules.cluster_rules import find_problems
-from dynamo.ops.problems.rules.snapshot import (
-    DiskState,
-    HealthSnapshot,
-    Partitions,
-    PeerSnapshot,
-    Problem,
-    Remedy,
-)
+from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot, PeerSnapshot, Problem
 from tests.support.surveys import availability_of
 
 WELL = HealthSnapshot(

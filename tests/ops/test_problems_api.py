@@ -5,9 +5,11 @@ from types import SimpleNamespace
 from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 
+from dynamo.api.problems import Remedy
+from dynamo.api.redundancy import FailureTolerance, Partitions
 from dynamo.http.site import site
 from dynamo.ops.problems.api import ProblemsApi
-from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 from tests.support.http import Client
 
 AWAY = Problem(

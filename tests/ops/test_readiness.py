@@ -7,11 +7,11 @@ import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from dynamo.api.model import DiskSpace
 from dynamo.client.balanced_client import READY_TIMEOUT_S
 from dynamo.errors import StorageFault, StorageFull
 from dynamo.features.multicore.supervisor import HostSupervisor
 from dynamo.kernel.storage.disk.files import WriteFault
-from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.health.readiness import STAY_S
 from dynamo.ops.problems.rules.snapshot import ServiceLevel
 from sim.clients.http_client import request_bytes

@@ -9,14 +9,13 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
+from dynamo.api.model import Liveness, Moving, Progress
 from dynamo.errors import NoSuchMember, NotReady, OperationRefused
 from dynamo.http.site import site
-from dynamo.kernel.interfaces import Liveness, MemberStatus, RingChangeStatus
+from dynamo.kernel.interfaces import MemberStatus, RingChangeStatus
 from dynamo.kernel.model.receipts import TransferReceipt
 from dynamo.kernel.ring.layout.change_plan import DataUsage, ReceiveRates, estimate_change
-from dynamo.kernel.ring.layout.data_requirements import Moving
 from dynamo.kernel.ring.layout.layout import Layout, replace_host_members, without_members
-from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.ops.cluster.ring_api import RingApi, change_json
 from tests.support.cluster import API_PORT

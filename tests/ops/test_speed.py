@@ -9,9 +9,10 @@ import attrs
 import pytest
 from twisted.internet.task import Clock
 
+from dynamo.api.redundancy import Partitions
 from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker
 from dynamo.kernel.wire.speed import SpeedReport
-from dynamo.ops.problems.rules.snapshot import Partitions, PeerSnapshot, Problem
+from dynamo.ops.problems.rules.snapshot import PeerSnapshot, Problem
 from dynamo.ops.speed.rules import StallMeter, TimerSample, is_sync_slow
 from dynamo.runtime.cpu_times import read_cpu_times
 from tests.ops.test_problems import WELL, found, neighbour

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from dynamo.api.model import DiskSpace
 from dynamo.errors import StorageFault, StorageFull
-from dynamo.kernel.wire.node_info import DiskSpace
 from tests.support.commanded_cluster import CommandedCluster
 
 pytestmark = pytest.mark.long

@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from dynamo.runtime.atomic_file import replace_file
+from dynamo.common.atomic_file import replace_file
 
 
 def test_the_content_is_synced_before_the_rename_and_the_directory_after(tmp_path, monkeypatch):

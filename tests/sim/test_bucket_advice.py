@@ -5,7 +5,7 @@ from typing import Any
 import attrs
 import pytest
 
-from dynamo.kernel.wire.node_info import DiskSpace
+from dynamo.api.model import DiskSpace
 from sim.clients import requests
 from sim.clients.http_client import Response
 from tests.support.commanded_cluster import CommandedCluster

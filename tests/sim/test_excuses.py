@@ -8,14 +8,13 @@ import attrs
 import msgspec
 import pytest
 
+from dynamo.api.problems import ProblemJson, Subject
 from dynamo.errors import MissingChunks
 from dynamo.features.erasure_coding import evidence
 from dynamo.kernel.membership.cluster_clock import AgreedClock
 from dynamo.kernel.repair.corruption_repair import CorruptionRepair
 from dynamo.kernel.ring.recovery import PartitionPullTracker
 from dynamo.kernel.storage.records import purged_versions, row_keys
-from dynamo.ops.problems.api import ProblemJson
-from dynamo.ops.problems.rules.snapshot import Subject
 from sim.combined import overwrites, remedies, sizes, tolerance_check
 from sim.combined.advice import Advice
 from sim.combined.durability import REPLICATION_S

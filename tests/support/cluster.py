@@ -25,13 +25,13 @@ from prometheus_client import disable_created_metrics
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from dynamo.api.model import Liveness
 from dynamo.config import Config, build
 from dynamo.errors import BadRequest
 from dynamo.kernel.coordinator.quorum_options import Defaults
 from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Upload
 from dynamo.kernel.gossip.swim.member import Liveness as SwimLiveness
 from dynamo.kernel.hosts import host_of, member_name, process_index_of
-from dynamo.kernel.interfaces import Liveness
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.repair.tombstone_collector import TombstoneCollector
 from dynamo.kernel.ring.layout.layout import Layout

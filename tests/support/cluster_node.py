@@ -13,13 +13,14 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
+from dynamo.api.model import Liveness
 from dynamo.config import Config
 from dynamo.config.first_start import Preparation
 from dynamo.errors import PeerUnreachable
 from dynamo.kernel.assembly.cluster import ClusterParts
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.gossip.swim.machine import SwimMachine
-from dynamo.kernel.interfaces import Liveness, MemberStatus, Replica
+from dynamo.kernel.interfaces import MemberStatus, Replica
 from dynamo.kernel.membership.directory_history import DirectoryHistory, read_history
 from dynamo.kernel.metrics import CORRUPTION_KINDS
 from dynamo.kernel.model.receipts import TransferReceipt

@@ -16,13 +16,14 @@ from typing import Any
 
 import msgspec
 
-from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
+from dynamo.api.deliveries import DeliveryStatus
+from dynamo.api.redundancy import Partitions
 from dynamo.features.deliveries.rules.problems import sort_by_urgency
 from dynamo.features.mirrors.rules.problems import mirror_problems
 from dynamo.features.webhooks.rules.problems import webhook_problems
 from dynamo.kernel.hosts import member_name
 from dynamo.ops.problems.rules.cluster_rules import find_problems
-from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Partitions, PeerSnapshot, Problem
+from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot, Problem
 from tests.support.surveys import availability_of
 
 ROWS_MAX = 1024

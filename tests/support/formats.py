@@ -14,12 +14,10 @@ from dynamo.kernel.storage.disk.engine import TABLES
 from dynamo.kernel.wire.message import PeerMessage, PeerReply, PeerRequest
 from dynamo.kernel.wire.node_info import NodeInfo
 
-PACKAGES = ("dynamo.kernel", "dynamo.features", "dynamo.ops")
+PACKAGES = ("dynamo.api", "dynamo.kernel", "dynamo.features", "dynamo.ops", "dynamo.cli.backup")
 OTHER_FORMATS = (
     # Its messages go only between processes of one release.
     "dynamo.features.multicore.forwarding.connection",
-    # It reads MinIO's format.
-    "dynamo.cli.migrate.rules.inspection",
 )
 FIRST_BYTES = {
     "context_token": ("dynamo.kernel.wire.context_token", "FORMAT"),

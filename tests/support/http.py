@@ -16,8 +16,8 @@ from twisted.logger import LogLevel
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from dynamo.api.errors import PROBLEM_TYPE
 from dynamo.http.channel import Channel
-from dynamo.http.errors import PROBLEM_TYPE
 from dynamo.http.site import Site
 from dynamo.text.manage_header import MANAGE_HEADER, manage_headers
 from tests.support.logs import hearing

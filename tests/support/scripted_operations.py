@@ -10,6 +10,7 @@ from urllib.parse import parse_qsl
 
 import msgspec
 
+from dynamo.api.model import DiskSpace
 from dynamo.cli.migrate.engine.target import with_crc
 from dynamo.features.backup.rules import protocol
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
@@ -31,7 +32,6 @@ from dynamo.kernel.coordinator.requests import PutRequest, RequestOptions, Uploa
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.merging.merge_conflicts import NO_FACTS, combine_buckets
 from dynamo.kernel.model.merging.merged_settings import write_settings
-from dynamo.kernel.wire.node_info import DiskSpace
 from tests.support.cluster import Body
 from tests.support.issuer import URL, FakeIssuer, make_token
 from tests.support.s3 import ADMIN, API_PORT

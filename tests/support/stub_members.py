@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.task import Clock
 
+from dynamo.api.model import Progress
 from dynamo.errors import PeerUnreachable
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord
 from dynamo.kernel.membership.directory_history import DirectoryHistory, read_history
@@ -20,7 +21,6 @@ from dynamo.kernel.membership.peer_health import PeerHealth
 from dynamo.kernel.membership.peer_table import PeerState
 from dynamo.kernel.model.merging.store_precedence import SeedHistory
 from dynamo.kernel.ring.layout.layout import Layout
-from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import SPEAKS

@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from dynamo.api.apply import AccessSurvey
 from dynamo.cli.apply.rules.bucket_plan import note_refusal
 from dynamo.cli.apply.rules.declaration import ALL_BUCKETS, Declaration
 from dynamo.cli.apply.rules.documents import encode_policy
@@ -16,7 +17,7 @@ from dynamo.cli.apply.rules.wider_access import find_exceeded_grant
 from dynamo.cli.keys.key_lookup import fetch_keys
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
-from dynamo.features.apply.rules.survey import CHECK_BYTES_MAX, AccessSurvey
+from dynamo.features.apply.rules.survey import CHECK_BYTES_MAX
 from dynamo.text.phrases import escape_control_chars
 
 

@@ -10,6 +10,8 @@ import attrs
 import click
 from msgspec.structs import replace
 
+from dynamo.api.limits import EXCLUDED_NAMES_MAX
+from dynamo.api.model import Exclusions, LastBackup
 from dynamo.cli.backup.arguments import read_passphrase, with_folder
 from dynamo.cli.backup.engine import pages
 from dynamo.cli.backup.engine.check import require_intact
@@ -38,9 +40,8 @@ from dynamo.cli.support.path_arguments import BUCKET_NAME
 from dynamo.cli.support.session import Session, with_cluster
 from dynamo.cli.support.terminal import ProgressBar, print_message
 from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_USAGE, Failure
+from dynamo.common.paths import exists
 from dynamo.features.backup.rules.manifest import Catalog
-from dynamo.kernel.model.formats.last_backup import EXCLUDED_NAMES_MAX, Exclusions, LastBackup
-from dynamo.runtime.paths import exists
 from dynamo.text.phrases import (
     format_count,
     format_names,

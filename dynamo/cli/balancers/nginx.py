@@ -1,11 +1,7 @@
 """Renders the configuration for nginx."""
 
 from dynamo.cli.balancers.durations import DURATIONS
-from dynamo.cli.balancers.routes import (
-    KEEPALIVE_ROUTES,
-    REPEATABLE_ROUTES,
-    SLOW_ROUTES,
-)
+from dynamo.cli.balancers.routes import KEEPALIVE_ROUTES, REPEATABLE_ROUTES, SLOW_ROUTES
 from dynamo.cli.balancers.upstreams import CA_FILE, Upstreams, find_host_name
 
 TRIES_MAX = 6

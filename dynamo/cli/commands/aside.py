@@ -23,7 +23,7 @@ from dynamo.cli.support.terminal import ProgressBar
 from dynamo.client.failure import EXIT_DENIED, EXIT_USAGE, Failure
 from dynamo.client.node_client import BLOCK_BYTES, NodeAnswer, NodeClient, read_all
 from dynamo.client.paging import paginate
-from dynamo.runtime.paths import exists, has_entries
+from dynamo.common.paths import exists, has_entries
 from dynamo.text.phrases import escape_control_chars, format_count, render_size
 from dynamo.text.timestamps import timestamp
 

@@ -18,7 +18,7 @@ from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.client.upload import Uploader
-from dynamo.runtime.paths import exists
+from dynamo.common.paths import exists
 from dynamo.text.phrases import escape_control_chars
 
 

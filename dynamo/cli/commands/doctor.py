@@ -28,7 +28,7 @@ from dynamo.cli.verdict import fetch_verdict
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.network_errors import Unreachable
 from dynamo.client.node_client import NodeClient
-from dynamo.runtime.paths import exists
+from dynamo.common.paths import exists
 from dynamo.text.phrases import escape_control_chars, render_local_time
 from dynamo.text.problem_reports import BUCKET_NEAR_QUOTA
 

@@ -13,7 +13,7 @@ from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.login import Login, read_ca, read_login, store_login
 from dynamo.client.node_client import NodeClient
 from dynamo.client.node_list import NodeList
-from dynamo.runtime.paths import exists, is_dir
+from dynamo.common.paths import exists, is_dir
 from dynamo.runtime.systemd_service import add_service_variables
 
 if TYPE_CHECKING:

@@ -25,7 +25,7 @@ from dynamo.client.paths import StoredPath
 from dynamo.client.stored_copy import StoredCopy
 from dynamo.client.upload import Uploader
 from dynamo.client.upload_source import ProgressCallback
-from dynamo.runtime.paths import lexists
+from dynamo.common.paths import lexists
 from dynamo.text.phrases import escape_control_chars
 
 _IF_ABSENT = {"If-None-Match": "*"}

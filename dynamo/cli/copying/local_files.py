@@ -8,7 +8,7 @@ from typing import NamedTuple
 from dynamo.cli.copying.exclusions import Exclusions
 from dynamo.cli.path_lookup import needs_recursive_error
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
-from dynamo.runtime.paths import exists, is_dir, is_file, lexists
+from dynamo.common.paths import exists, is_dir, is_file, lexists
 from dynamo.text.phrases import escape_control_chars
 
 

@@ -29,7 +29,7 @@ from dynamo.cli.support.path_arguments import Probe, parse_path
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
-from dynamo.runtime.paths import exists, is_dir, is_file
+from dynamo.common.paths import exists, is_dir, is_file
 from dynamo.text.phrases import escape_control_chars
 
 

@@ -7,8 +7,8 @@ from shlex import quote
 from typing import Any
 from zipfile import ZipFile
 
+from dynamo.api.keys import ServiceAccount
 from dynamo.features.access.rules.bucket_policy import check_new_dates
-from dynamo.features.access.rules.entries import ServiceAccount
 from dynamo.features.access.rules.minio_rules import (
     REFUSED_POLICY,
     list_unsupported_actions,

@@ -6,7 +6,7 @@ Each account is a key of its own, so a change of its user does not reach it.
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
-from dynamo.features.access.rules.entries import ServiceAccount
+from dynamo.api.keys import ServiceAccount
 from dynamo.features.access.rules.statements import EVERYBODY, Policy
 from dynamo.text.phrases import iso_to_epoch_seconds
 

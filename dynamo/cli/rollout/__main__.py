@@ -17,9 +17,9 @@ from dynamo.cli.root import MainCommand
 from dynamo.client.failure import Failure
 from dynamo.client.login import read_ca
 from dynamo.client.node_client import READ_TIMEOUT_S, REAL_TIME
+from dynamo.common.paths import is_file
 from dynamo.config import Config, ConfigError, load
 from dynamo.config.client_certificates import derive_client_ca_pems
-from dynamo.runtime.paths import is_file
 
 SERVICE_ACCOUNT_DIR = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 

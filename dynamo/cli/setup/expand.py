@@ -22,7 +22,7 @@ from dynamo.cli.support.roster import is_evicted, list_nodes
 from dynamo.cli.support.session import Session, confirm, with_yes_option
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_list import is_loopback
-from dynamo.runtime.paths import exists
+from dynamo.common.paths import exists
 from dynamo.text.phrases import render_names
 
 if TYPE_CHECKING:

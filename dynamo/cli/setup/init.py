@@ -24,8 +24,8 @@ from dynamo.cli.support.session import warn
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.login import read_piped_line
 from dynamo.client.node_list import is_loopback
-from dynamo.runtime.atomic_file import replace_file
-from dynamo.runtime.paths import exists
+from dynamo.common.atomic_file import replace_file
+from dynamo.common.paths import exists
 
 if TYPE_CHECKING:
     from dynamo.config import Config

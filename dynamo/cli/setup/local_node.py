@@ -14,8 +14,8 @@ import click
 from dynamo.cli.setup.unit import DEFAULT_CONF
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.known_members import member_cache_file
-from dynamo.runtime.atomic_file import replace_file
-from dynamo.runtime.paths import exists
+from dynamo.common.atomic_file import replace_file
+from dynamo.common.paths import exists
 from dynamo.runtime.systemd_service import add_service_variables
 
 if TYPE_CHECKING:

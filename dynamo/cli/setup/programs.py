@@ -6,7 +6,7 @@ import sys
 from shlex import join
 from typing import NoReturn
 
-from dynamo.runtime.paths import is_file
+from dynamo.common.paths import is_file
 
 
 def find_program(name: str) -> str | None:

@@ -10,7 +10,7 @@ from shlex import quote
 from typing import NamedTuple
 
 from dynamo.cli.support.session import warn
-from dynamo.runtime.paths import exists
+from dynamo.common.paths import exists
 from dynamo.runtime.systemd_service import read_service_variables
 
 

@@ -23,7 +23,7 @@ from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.client.upload_source import ProgressCallback
-from dynamo.runtime.paths import is_dir
+from dynamo.common.paths import is_dir
 from dynamo.text.phrases import escape_control_chars
 
 _SAFE_NAME_BYTES = 128

@@ -15,7 +15,7 @@ from dynamo.client.login import Login, effective_login
 from dynamo.client.network_errors import COMMAND_ADVICE, MEMBER_ADVICE, ErrorAdvice
 from dynamo.client.node_client import READ_TIMEOUT_S, REAL_TIME, NodeAnswer, NodeClient, Timing
 from dynamo.client.node_list import DEFAULT_NODE, NodeList, display_url, node_url
-from dynamo.runtime.paths import exists
+from dynamo.common.paths import exists
 
 AUTHORITY_POLL_S = 0.5
 

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 import attrs
 
+from dynamo.api.buckets import AnonymousAccess
 from dynamo.features.access.rules.anonymous_access import (
     describe_anonymous_access,
     find_extent,
@@ -13,7 +14,6 @@ from dynamo.features.access.rules.anonymous_access import (
 from dynamo.features.access.rules.bucket_rules import POLICY
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.rest.anonymous_access import AnonymousAccess
 from dynamo.runtime.steps import yield_to_reactor
 
 _ONE_STEP_CHARS_MAX = 1000

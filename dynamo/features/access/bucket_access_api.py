@@ -1,11 +1,12 @@
 """`GET /v1/buckets/{bucket}/access`: who can use a bucket."""
 
 from collections.abc import Callable, Hashable, Iterable, Iterator
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 import attrs
 import msgspec
 
+from dynamo.api import access as api
 from dynamo.errors import ClientLeft
 from dynamo.features.access.permissions import access_of
 from dynamo.features.access.rules.access_summary import Permissions, summarize_permissions
@@ -15,71 +16,33 @@ from dynamo.features.access.rules.activities import ACTIVITIES
 from dynamo.features.access.rules.bucket_rules import rules_of
 from dynamo.features.access.rules.effective_access import (
     UNNAMED_KEY,
-    PrefixPermission,
     evaluate_activity,
     merge_prefixes,
 )
-from dynamo.features.access.rules.entries import ALL_BUCKETS, ServiceAccount
+from dynamo.features.access.rules.entries import ALL_BUCKETS
 from dynamo.features.access.rules.key_classes import KeyClassifier
-from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.names import decode_bucket
-from dynamo.rest.parameters import NO_PARAMETERS, Timestamp, read_query
+from dynamo.rest.serving import serve
 from dynamo.runtime.steps import yield_to_reactor
 from dynamo.text.phrases import format_count
 from dynamo.text.timestamps import timestamp
 
-_State = Literal["active", "expired", "disabled", "revoked"]
 _PERMISSIONS_PER_STEP = 3
 _KEYS_PER_STEP = 50
-_NO_PERMISSIONS = {activity: [PrefixPermission("", "no", (), "")] for activity in ACTIVITIES}
+_NO_PERMISSIONS = {activity: [api.PrefixPermission("", "no", (), "")] for activity in ACTIVITIES}
 
 
 class _Report(NamedTuple):
-    permissions: dict[str, list[PrefixPermission]]
+    permissions: dict[str, list[api.PrefixPermission]]
     summary: list[str]
 
-    outcomes: list[PrefixPermission]
+    outcomes: list[api.PrefixPermission]
     """The permissions without their reasons."""
-
-
-class _BucketClientJson(msgspec.Struct):
-    """The effective permissions of an access key, or of anonymous clients."""
-
-    key: str | None
-    """The key's ID, or null for anonymous clients."""
-
-    name: str
-    """The key's display name. Only the admin and the key itself get it."""
-
-    state: _State
-    expires: Timestamp | None
-
-    summary: list[str]
-    """The permissions as sentences."""
-
-    permissions: dict[str, list[PrefixPermission]]
-    """By activity: `list`, `list_versions`, `read`, `read_versions`, `read_metadata`, `write`,
-    `manage_uploads`, `tag`, `share_files`, `set_retention`, `set_legal_holds`, `delete`,
-    `delete_versions`, `bypass_governance`, `read_settings`, `configure` and `see`."""
-
-    service_account: ServiceAccount | None = None
-    """Set if the key was a service account in MinIO. Only the admin and the key itself get it."""
-
-
-class _BucketAccessJson(msgspec.Struct):
-    """The clients that can use a bucket, or that its grants, policy or ACL name."""
-
-    open: bool
-    """True if the node checks no permissions. No clients are listed then."""
-
-    clients: list[_BucketClientJson]
-    notes: list[str]
-    """What the list does not show."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -92,16 +55,14 @@ class BucketAccessApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/buckets/<bucket>/access", methods=["GET"])
-    @describe("Keys", needs="own bucket", balancing="repeat", responses={200: _BucketAccessJson})
-    async def list_bucket_clients(self, request: Request, bucket: str) -> HttpResponse:
-        """List who can use a bucket, by grants, policies, its ACL and public access together."""
-        read_query(request, NO_PARAMETERS)
+    @serve(app, api.list_bucket_clients)
+    @describe("Keys", needs="own bucket", balancing="repeat")
+    async def list_bucket_clients(self, request: Request, bucket: str) -> api.BucketAccessJson:
         bucket_entry = await self.coordinator.find_bucket(decode_bucket(bucket))
         access = access_of(request)
         if not access.is_limited:
             note = "Access control is off, so everybody may do everything."
-            return json_response(_BucketAccessJson(True, [], [note]))
+            return api.BucketAccessJson(True, [], [note])
         access.require("GetBucketPolicy", bucket_entry.name)
         public = await self._evaluate(request, bucket_entry, None)
         named_ids = _list_named_keys(self.table, bucket_entry)
@@ -118,12 +79,14 @@ class BucketAccessApi:
             elif is_unlike_anonymous:
                 hidden_count += 1  # A bucket's owner must not learn the IDs of all keys.
         clients.sort(key=lambda client: (client.state != "active", client.name))
-        anonymous = _BucketClientJson(None, "", "active", None, public.summary, public.permissions)
+        anonymous = api.BucketClientJson(
+            None, "", "active", None, public.summary, public.permissions
+        )
         other_keys_note = _describe_other_keys(reports[UNNAMED_KEY], public)
         notes = list(_list_notes(bucket_entry, hidden_count, other_keys_note))
-        return json_response(_BucketAccessJson(False, [anonymous, *clients], notes))
+        return api.BucketAccessJson(False, [anonymous, *clients], notes)
 
-    def _find_state(self, key_id: str) -> _State:
+    def _find_state(self, key_id: str) -> api._State:
         key = self.table.keys.get(key_id)
         if key is None:
             return "revoked"
@@ -134,7 +97,7 @@ class BucketAccessApi:
 
     def _describe_key(
         self, request: Request, key_id: str, report: _Report | None
-    ) -> _BucketClientJson:
+    ) -> api.BucketClientJson:
         key = self.table.keys.get(key_id)
         state = self._find_state(key_id)
         permissions, summary = _NO_PERMISSIONS, [f"May do nothing: the key is {state}."]
@@ -142,10 +105,12 @@ class BucketAccessApi:
             permissions, summary = report.permissions, report.summary
         can_see_key = request.access.kind == "admin" or request.access.key_id == key_id
         if key is None or not can_see_key:
-            return _BucketClientJson(key_id, "", state, None, summary, permissions)
+            return api.BucketClientJson(key_id, "", state, None, summary, permissions)
         expires_at = None if key.expires_ms is None else timestamp(key.expires_ms)
         account = key.find_service_account(key_id)
-        return _BucketClientJson(key_id, key.name, state, expires_at, summary, permissions, account)
+        return api.BucketClientJson(
+            key_id, key.name, state, expires_at, summary, permissions, account
+        )
 
     async def _evaluate_keys(
         self, request: Request, bucket: Bucket, key_ids: Iterable[str]
@@ -167,7 +132,9 @@ class BucketAccessApi:
 
     async def _evaluate(self, request: Request, bucket: Bucket, key_id: str | None) -> _Report:
         """Evaluate all activities of a client, and serve other requests in between."""
-        permissions: dict[str, list[PrefixPermission]] = {activity: [] for activity in ACTIVITIES}
+        permissions: dict[str, list[api.PrefixPermission]] = {
+            activity: [] for activity in ACTIVITIES
+        }
         evaluations = (
             (activity, permission)
             for activity in ACTIVITIES
@@ -197,7 +164,7 @@ def _list_named_keys(table: AccessTable, bucket: Bucket) -> set[str]:
     return key_ids - {""}
 
 
-def _strip_reasons(permissions: Permissions) -> list[PrefixPermission]:
+def _strip_reasons(permissions: Permissions) -> list[api.PrefixPermission]:
     return [
         msgspec.structs.replace(permission, reason="")
         for activity in ACTIVITIES

@@ -2,8 +2,9 @@
 
 from collections.abc import Sequence
 
+from dynamo.api.settings import CorsRule
 from dynamo.errors import NoSuchBucket
-from dynamo.features.access.rules.cors import CORS, CorsRule, decode_rules, find_rule
+from dynamo.features.access.rules.cors import CORS, decode_rules, find_rule, response_headers_of
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -56,7 +57,7 @@ def read_requested_headers(request: Request) -> list[str]:
 def cors_headers(
     rule: CorsRule, origin: str, *, allows_credentials: bool
 ) -> tuple[tuple[bytes, bytes], ...]:
-    headers = rule.response_headers(origin, allows_credentials=allows_credentials)
+    headers = response_headers_of(rule, origin, allows_credentials=allows_credentials)
     return tuple((name.encode(), value.encode()) for name, value in headers)
 
 

@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
+from dynamo.api.buckets import AnonymousAccess
 from dynamo.errors import NoSuchBucket
 from dynamo.features.access.authorizer import AuthorizationSources, Authorizer
 from dynamo.features.access.claimed_keys import find_key_name, list_possible_ids
@@ -68,7 +69,6 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.conditions import PermissionGuard
 from dynamo.kernel.model.formats.authors import encode_author
 from dynamo.kernel.model.record import Version
-from dynamo.rest.anonymous_access import AnonymousAccess
 
 OWNER_RECHECK_S = 0.2
 """Interval at which a slow upload rechecks whether another user now owns the target file."""

@@ -1,11 +1,11 @@
 """Imports a MinIO access key, preserving local changes made since the last import."""
 
 from shlex import quote
-from typing import Literal
 
-import msgspec
 from msgspec.structs import replace
 
+from dynamo.api.key_policies import ImportResult
+from dynamo.api.keys import KeyAuthor, ServiceAccount
 from dynamo.errors import BadRequest, BucketExists
 from dynamo.features.access.keys import (
     AccessKeyManager,
@@ -14,25 +14,9 @@ from dynamo.features.access.keys import (
     NewKey,
     check_key_id,
 )
-from dynamo.features.access.rules.entries import (
-    KeyAuthor,
-    KeyPolicy,
-    ServiceAccount,
-    StoredKey,
-    key_entry_name,
-)
+from dynamo.features.access.rules.entries import KeyPolicy, StoredKey, key_entry_name
 from dynamo.features.access.rules.identity_policy import validate_policy
 from dynamo.features.access.rules.minio_rules import REFUSED_POLICY
-
-
-class ImportResult(msgspec.Struct):
-    """The effect of an import on a key."""
-
-    outcome: Literal["created", "updated", "unchanged", "revoked"]
-    """`revoked` means that the key was revoked in this cluster, and stays so."""
-
-    kept: list[Literal["secret", "policy"]] = []
-    """The parts that were changed in this cluster, and were therefore not imported."""
 
 
 async def import_key(

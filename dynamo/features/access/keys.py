@@ -14,7 +14,8 @@ from contextlib import suppress
 import attrs
 import msgspec
 
-from dynamo.bounds import BoundedMap
+from dynamo.api.keys import KeyAuthor
+from dynamo.common.bounds import BoundedMap
 from dynamo.errors import (
     AccessDenied,
     BadRequest,
@@ -33,7 +34,6 @@ from dynamo.features.access.rules.bucket_rules import rules_of
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,
     NAME_BYTES_MAX,
-    KeyAuthor,
     KeyPolicy,
     Right,
     StoredKey,

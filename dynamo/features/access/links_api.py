@@ -1,26 +1,23 @@
 """The REST route that creates presigned URLs."""
 
 import re
-from typing import Annotated
 
 import msgspec
 
+from dynamo.api import access as api
 from dynamo.errors import AccessDenied, BadRequest
 from dynamo.features.access.permissions import access_of
-from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.query import Parameters
 from dynamo.http.request import Request
 from dynamo.http.route_description import READ_ONLY, describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.names import check_bucket, check_key, encode_key, encode_segment
-from dynamo.rest.json_body import read_json
+from dynamo.rest.json_body import json_up_to
 from dynamo.rest.object_response import OCTET_STREAM
-from dynamo.rest.parameters import Timestamp
-from dynamo.rest.v1.link_parameters import SIZE_DIGITS_MAX, check_content_type, check_download_name
-from dynamo.text.keys import LINK_S_MAX
+from dynamo.rest.serving import serve
+from dynamo.rest.v1.link_parameters import check_content_type, check_download_name
 from dynamo.text.timestamps import timestamp
-from dynamo.text.values import SECONDS, SIZE
 
 _UNSIGNED = b"X-Amz-Signature=none"
 """Tells an open node's link from a plain GET, which would list a file's siblings."""
@@ -33,95 +30,41 @@ _PUBLIC_URL = re.compile(
 )
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 
-_LINK_SECONDS = msgspec.Meta(
-    ge=1,
-    le=LINK_S_MAX,
-    description=f"1 to {LINK_S_MAX}, because a presigned URL lasts at most 7 days",
-)
-
-
-class _NewLinkJson(msgspec.Struct, forbid_unknown_fields=True):
-    bucket: str
-    key: str
-    version: str | None = None
-    """The ID of a sibling, or None for the file's content at the time the URL is used."""
-
-    method: Annotated[str, msgspec.Meta(extra_json_schema={"enum": ["GET", "PUT"]})] = "GET"
-    seconds: Annotated[int, _LINK_SECONDS, SECONDS] = 3600
-
-    public_url: str | None = None
-    """The address under which the URL's holder reaches this API, such as
-    `https://files.example.com`. By default that of this request."""
-
-    download_name: str | None = None
-    """For GET: the name under which a browser saves the file instead of showing it."""
-
-    content_type: str | None = None
-    """For PUT: the media type of the file. An upload with another Content-Type is rejected.
-    An empty one, which browsers report for an unknown type, means `application/octet-stream`."""
-
-    max_bytes: Annotated[int, msgspec.Meta(ge=0, lt=10**SIZE_DIGITS_MAX), SIZE] | None = None
-    """For PUT: the largest size of the file."""
-
-
-class _LinkJson(msgspec.Struct, omit_defaults=True):
-    """A presigned URL for reading or writing one file."""
-
-    url: str
-    method: str
-    until: Timestamp | None
-    """The expiry time. None if access is open, in which case the URL does not expire."""
-
-    warning: str = ""
-    """Why the URL will probably not work."""
-
 
 class LinksApi:
     app = ApiRoutes()
 
-    @app.route("/v1/links", methods=["POST"])
+    @serve(app, api.create_link, json_up_to(_LINK_BYTES_MAX))
     @describe(
-        "Keys",
-        needs="signer",
-        balancing="repeat",
-        body=_NewLinkJson,
-        needs_signed_body=True,
-        responses={200: _LinkJson},
-        unaudited=READ_ONLY,
+        "Keys", needs="signer", balancing="repeat", needs_signed_body=True, unaudited=READ_ONLY
     )
-    async def create_link(self, request: Request) -> HttpResponse:
-        """Create a presigned URL for one file, signed with the client's access key."""
-        params = await read_json(request, _NewLinkJson, _LINK_BYTES_MAX)
-        bucket = check_bucket(params.bucket)
-        key = check_key(params.key)
-        if params.method not in ("GET", "PUT"):
+    async def create_link(self, request: Request, body: api.NewLinkJson) -> api.LinkJson:
+        bucket = check_bucket(body.bucket)
+        key = check_key(body.key)
+        if body.method not in ("GET", "PUT"):
             raise BadRequest("bad_parameter", "method must be GET or PUT.")
         path = f"/v1/buckets/{encode_segment(bucket)}/objects/{encode_key(key)}".encode()
-        query = _build_query(params)
-        origin, host = _choose_address(request, params.public_url)
+        query = _build_query(body)
+        origin, host = _choose_address(request, body.public_url)
         url = origin.encode("latin-1") + path
         if request.access.is_limited:
-            if params.method == "PUT":
+            if body.method == "PUT":
                 await access_of(request).load_and_require("write", bucket, key)
             else:
-                version_id = (
-                    params.version if params.version and is_version_id(params.version) else ""
-                )
+                version_id = body.version if body.version and is_version_id(body.version) else ""
                 await access_of(request).require_readable(bucket, key, version_id)
             if not request.access.key_id:
                 raise AccessDenied(
                     "access_denied", "Only an access key can create a presigned URL."
                 )
-        method = params.method.encode()
-        signed_query, until_ms = access_of(request).presign(
-            method, path, query, params.seconds, host
-        )
-        if until_ms is None and params.method == "GET" and not query:
+        method = body.method.encode()
+        signed_query, until_ms = access_of(request).presign(method, path, query, body.seconds, host)
+        if until_ms is None and body.method == "GET" and not query:
             signed_query = _UNSIGNED
         url += b"?" + signed_query if signed_query else b""
         expires_at = None if until_ms is None else timestamp(until_ms)
         warning = "" if host is None else _review_host(request, host)
-        return json_response(_LinkJson(url.decode("latin-1"), params.method, expires_at, warning))
+        return api.LinkJson(url.decode("latin-1"), body.method, expires_at, warning)
 
 
 def _review_host(request: Request, host: bytes) -> str:
@@ -133,7 +76,7 @@ def _review_host(request: Request, host: bytes) -> str:
     return ""
 
 
-def _build_query(link: _NewLinkJson) -> Parameters:
+def _build_query(link: api.NewLinkJson) -> Parameters:
     if link.download_name is not None:
         check_download_name(link.download_name)
     content_type = link.content_type

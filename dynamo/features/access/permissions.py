@@ -1,13 +1,13 @@
 """Extends the REST permission checks with object ownership, ACLs and tags."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import cast
 from urllib.parse import quote, urlencode
 
+from dynamo.api.keys import KeyAuthor
 from dynamo.features.access.credentials import FormSignature
 from dynamo.features.access.rules.acl import decode_acl
 from dynamo.features.access.rules.bucket_rules import ACL
-from dynamo.features.access.rules.entries import KeyAuthor
 from dynamo.features.access.rules.operation import (
     NO_ARGUMENTS,
     Arguments,
@@ -184,3 +184,8 @@ def require_tag_access(
     action = "GetObjectTagging" if new_tags is None else "PutObjectTagging"
     arguments = Arguments(tags=decode_tags(new_tags or ""))
     access_of(request).require(action, bucket, key, object_permissions(version), arguments)
+
+
+def permanent_key_to(action: str) -> Callable[[Request], None]:
+    """Return a check that refuses temporary credentials."""
+    return lambda request: access_of(request).require_permanent_key(action)

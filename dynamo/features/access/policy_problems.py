@@ -8,6 +8,7 @@ from typing import Protocol
 
 import attrs
 
+from dynamo.api.problems import Remedy
 from dynamo.features.access.keys import AccessKeyManager
 from dynamo.features.access.rules.acl import UNREADABLE_ACL
 from dynamo.features.access.rules.bucket_policy import parse_identity_policy, parse_policy
@@ -22,7 +23,7 @@ from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.policy_review import list_warnings
 from dynamo.features.access.rules.statements import Policy
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.text.phrases import format_count, render_names
 
 PROBLEMS_MAX = 100

@@ -7,11 +7,12 @@ from collections.abc import Callable, Iterator
 
 import attrs
 
+from dynamo.api.problems import Remedy
 from dynamo.errors import AccessDenied
 from dynamo.http.browser_guard import Guard
 from dynamo.http.forwarded import PROXY_HEADERS
 from dynamo.http.request_head import RequestHead
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 
 _SET_ACCESS = (
     Remedy(

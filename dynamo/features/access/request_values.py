@@ -76,10 +76,11 @@ def read_rest_arguments(request: Request, *, is_listing: bool) -> Arguments:
     if not request.head.query and WRITE_PRECONDITIONS.isdisjoint(fields):
         return NO_ARGUMENTS
     route = request.description
+    names = route.query.__annotations__ if route.query else ()
     query = {
         name: decode_value(value)
         for name, value in parse_query(request.head.query)
-        if name.decode("latin-1") in route.query or is_listing  # Listings reject other parameters.
+        if name.decode("latin-1") in names or is_listing  # Listings reject other parameters.
     }
     version = query.get(b"version") or query.get(b"version_id") or ""
     conditions = fields if "If-Match" in route.headers else {}

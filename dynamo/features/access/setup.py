@@ -18,6 +18,7 @@ from typing import Any
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.common.paths import exists
 from dynamo.config.first_start import Preparation
 from dynamo.config.schema import ConfigError
 from dynamo.config.secret_folder import SecretFolder
@@ -34,7 +35,6 @@ from dynamo.features.access.token_delivery import deliver_token
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.model.formats.entries import ADMIN
 from dynamo.log import is_private, make_logger
-from dynamo.runtime.paths import exists
 from dynamo.runtime.repeater import Repeater
 from dynamo.runtime.worker_threads import Executor, run_inline
 

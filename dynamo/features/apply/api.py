@@ -5,15 +5,15 @@ from collections.abc import Iterator
 import attrs
 import msgspec
 
+from dynamo.api import apply as api
 from dynamo.errors import CallersFault
 from dynamo.features.access.keys import AccessKeyManager
 from dynamo.features.access.rules.anonymous_access import describe_anonymous_access
 from dynamo.features.access.rules.bucket_rules import ACL, rules_of
-from dynamo.features.apply.rehearsal import PlannedStep, Rehearsal
-from dynamo.features.apply.rules.survey import CHECK_BYTES_MAX, AccessSurvey
+from dynamo.features.apply.rehearsal import Rehearsal
+from dynamo.features.apply.rules.survey import CHECK_BYTES_MAX
 from dynamo.features.encryption.service import BLOCKED_ENCRYPTION
 from dynamo.features.erasure_coding.api import ErasureCodingApi
-from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import READ_ONLY, describe
 from dynamo.http.routes import ApiRoutes
@@ -22,34 +22,11 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import BOOTSTRAP_PREFIX
 from dynamo.kernel.model.formats.settings import SETTINGS, label_of
 from dynamo.ops.capacity.plans import SpacePlanner
-from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.rest.json_body import json_up_to
+from dynamo.rest.serving import serve
 from dynamo.runtime.steps import map_in_steps, yield_to_reactor
 
 _STEPS_PER_TURN = 50
-
-
-class _PlannedStepsJson(msgspec.Struct, forbid_unknown_fields=True):
-    """Requests in their order. Each is checked as if those before it had been made."""
-
-    steps: list[PlannedStep]
-
-
-class _StepRefusalJson(msgspec.Struct, omit_defaults=True):
-    step: int
-    """The position in `steps`, from 0."""
-
-    detail: str
-    subject: str = ""
-
-
-class _StepRefusalsJson(msgspec.Struct):
-    """The steps that would be refused. Later steps for their buckets are not checked."""
-
-    refusals: list[_StepRefusalJson]
-
-    warnings: list[str] | msgspec.UnsetType = msgspec.UNSET
-    """Set if the higher replication factors of the steps together would not fit on the disks."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -61,12 +38,10 @@ class ApplyApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/apply/survey", methods=["GET"])
-    @describe("Buckets", balancing="repeat", responses={200: AccessSurvey})
-    async def survey_access(self, request: Request) -> HttpResponse:
-        """List the public buckets, and the keys and settings that `dynamo apply` does not make."""
-        read_query(request, NO_PARAMETERS)
-        survey = AccessSurvey(default_n=self.coordinator.buckets.defaults.n)
+    @serve(app, api.survey_access)
+    @describe("Buckets", balancing="repeat")
+    async def survey_access(self, request: Request) -> api.AccessSurvey:
+        survey = api.AccessSurvey(default_n=self.coordinator.buckets.defaults.n)
         buckets = await self.coordinator.list_buckets()
         open_flags = await map_in_steps(self.coordinator.clock, _is_open_to_anonymous, buckets)
         for bucket, is_open in zip(buckets, open_flags, strict=True):
@@ -85,26 +60,18 @@ class ApplyApi:
             if settings := list(_list_other_settings(bucket)):
                 survey.other_settings[bucket.name] = settings
         survey.initial_keys = sorted(filter(self._is_initial, self.keys.table.keys))
-        return json_response(survey)
+        return survey
 
     def _is_initial(self, key_id: str) -> bool:
         is_configured = self.coordinator.buckets.table.get(BOOTSTRAP_PREFIX + key_id).exists
         return is_configured or key_id == self.keys.table.first_key
 
-    @app.route("/v1/apply/check", methods=["POST"])
-    @describe(
-        "Buckets",
-        balancing="once",
-        body=_PlannedStepsJson,
-        responses={200: _StepRefusalsJson},
-        unaudited=READ_ONLY,
-    )
-    async def check_steps(self, request: Request) -> HttpResponse:
-        """Check a series of changes against the cluster's limits and layout.
-
-        Keys are assumed to exist.
-        """
-        steps = (await read_json(request, _PlannedStepsJson, CHECK_BYTES_MAX)).steps
+    @serve(app, api.check_steps, json_up_to(CHECK_BYTES_MAX))
+    @describe("Buckets", balancing="once", unaudited=READ_ONLY)
+    async def check_steps(
+        self, request: Request, body: api.PlannedStepsJson
+    ) -> api.StepRefusalsJson:
+        steps = (body).steps
         self.coordinator.replicas.require_joined()
         rehearsal = Rehearsal(self.keys, self.codes)
         refusals = []
@@ -112,11 +79,11 @@ class ApplyApi:
             try:
                 await rehearsal.take(step)
             except CallersFault as error:
-                refusals.append(_StepRefusalJson(index, str(error), error.subject))
+                refusals.append(api.StepRefusalJson(index, str(error), error.subject))
             if (index + 1) % _STEPS_PER_TURN == 0:
                 await yield_to_reactor(self.coordinator.clock)
         shortage = await self.space.check_replication(rehearsal.list_replication_factors())
-        return json_response(_StepRefusalsJson(refusals, [shortage] if shortage else msgspec.UNSET))
+        return api.StepRefusalsJson(refusals, [shortage] if shortage else msgspec.UNSET)
 
 
 def _is_open_to_anonymous(bucket: Bucket) -> bool:

@@ -4,15 +4,15 @@ from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 
-import msgspec
-
+from dynamo.api.apply import PlannedGrant, PlannedStep
+from dynamo.api.buckets import BucketChangeJson
 from dynamo.errors import CallersFault, SettingsFull
 from dynamo.features.access.keys import AccessKeyManager, RawPrefix
-from dynamo.features.access.rules.entries import ALL_BUCKETS, KeyPolicy, Right, RightName
+from dynamo.features.access.rules.entries import ALL_BUCKETS, KeyPolicy, Right
 from dynamo.features.access.rules.grant_review import is_raw_prefix
-from dynamo.features.bucket_settings.rules.request import SettingsChange
+from dynamo.features.bucket_settings.rules.request import encode_documents
 from dynamo.features.bucket_settings.rules.validation import check_documents
-from dynamo.features.erasure_coding.api import CodeChange, ErasureCodingApi
+from dynamo.features.erasure_coding.api import ErasureCodingApi
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.bucket_limits import (
     bucket_id_of,
@@ -20,28 +20,7 @@ from dynamo.kernel.model.bucket_limits import (
     estimate_entry_size,
 )
 from dynamo.kernel.model.names import check_bucket
-from dynamo.rest.bucket_properties import BucketChangeJson, overlay_documents
-
-
-class PlannedGrant(msgspec.Struct, forbid_unknown_fields=True):
-    key: str
-    right: RightName
-    prefix: str = ""
-    raw_prefix: bool = False
-
-
-class PlannedStep(msgspec.Struct, forbid_unknown_fields=True):
-    """The body of a request, in the field that names its kind."""
-
-    bucket: str = ""
-    """Empty for a key's policy, and for a grant in all buckets."""
-
-    properties: BucketChangeJson | None = None
-    settings: SettingsChange | None = None
-    code: CodeChange | None = None
-    allow: PlannedGrant | None = None
-    disallow: PlannedGrant | None = None
-    key_policy: str | None = None
+from dynamo.rest.bucket_properties import apply_change, overlay_documents
 
 
 class Rehearsal:
@@ -66,7 +45,7 @@ class Rehearsal:
                 await self._change_properties(check_bucket(step.bucket), step.properties)
             if step.settings:
                 bucket = await self._find_bucket(step.bucket)
-                self._change_documents(bucket, step.settings.documents(bucket.properties))
+                self._change_documents(bucket, encode_documents(step.settings, bucket.properties))
             if step.code:
                 bucket = await self._find_bucket(step.bucket)
                 self._change_documents(bucket, await self._codes.check_change(bucket, step.code))
@@ -85,7 +64,9 @@ class Rehearsal:
 
     async def _change_properties(self, name: str, change: BucketChangeJson) -> None:
         bucket = self._get_entry(name)
-        properties = change.apply_to(bucket.properties if bucket.exists else BucketProperties())
+        properties = apply_change(
+            change, bucket.properties if bucket.exists else BucketProperties()
+        )
         with suppress(SettingsFull):  # Only `_store` knows what the earlier steps have freed.
             await self._buckets.check_change(bucket, properties)
         self._store(bucket, properties)

@@ -1,48 +1,10 @@
 """The requests to list, read, resolve and discard a member's set-aside files."""
 
-import msgspec
-
+from dynamo.api.aside import AsidePage
 from dynamo.kernel.storage.records.set_aside import SetAsideFile
 from dynamo.kernel.wire.message import PeerReply, PeerRequest, RequestLane
 
 ASIDES = RequestLane(2)
-
-
-class AsideEntry(msgspec.Struct, frozen=True):
-    """A set-aside version of a file. A name can occur several times."""
-
-    id: str
-    bucket: str
-    """The name of the bucket, or its id if the node did not know it."""
-
-    key: str
-    version_id: str | None
-    is_internal: bool
-    """True for auxiliary data of the key, such as a part of an incomplete upload."""
-
-    size: int
-    modified_ms: int
-    etag: str
-    content_type: str
-    meta: dict[str, str]
-    fault: str
-    """Why it cannot be exported, or "" if no reason is known."""
-
-    is_purged: bool = False
-    """True if its bucket was deleted. A restore puts it into the current bucket of that name."""
-
-
-class AsidePage(msgspec.Struct, frozen=True):
-    """A page of a member's set-aside files, with the totals of all pages."""
-
-    count: int
-    size: int
-    stamp: str | None
-    """Changes when a file is added. Null if nothing is set aside."""
-
-    files: list[AsideEntry]
-    cursor: str | None
-    """The cursor for the next page, or null."""
 
 
 class AsideListReply(PeerReply, frozen=True, tag=211):

@@ -7,15 +7,14 @@ miss a tombstone that one owner alone has, and that would then delete the versio
 """
 
 from collections.abc import Sequence
-from typing import Literal
 
 import attrs
-import msgspec
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.bounds import BoundedMap
+from dynamo.api.aside import AsideOutcome
+from dynamo.common.bounds import BoundedMap
 from dynamo.errors import (
     DynamoError,
     MissingChunks,
@@ -57,17 +56,6 @@ KEPT_FOR_OWNERS = (
 
 _JobId = tuple[str, bytes]
 """A member, and the id of one of its files."""
-
-
-class AsideOutcome(msgspec.Struct, frozen=True):
-    """The result of restoring one file."""
-
-    state: Literal["restored", "superseded", "gone", "failed", "running"]
-    """`superseded`: its name was written or deleted later, so it stays set aside. `gone`: it is
-    not set aside any more. `running`: repeat the request for this file."""
-
-    reason: str = ""
-    """Why it has failed, or why a restored file is still set aside too."""
 
 
 @attrs.define(eq=False, repr=False)

@@ -5,6 +5,8 @@ from functools import partial
 
 import attrs
 
+from dynamo.api.aside import AsideEntry, AsidePage
+from dynamo.api.problems import Remedy
 from dynamo.features.aside import messages
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.erasure_coding.set_aside_fragments import SetAsideFragmentTracker
@@ -19,7 +21,7 @@ from dynamo.kernel.storage.records import set_aside
 from dynamo.kernel.storage.records.commit_effects import CommitEffects
 from dynamo.kernel.storage.records.set_aside import CodedContent, SetAsideFile
 from dynamo.kernel.wire.message import AnyRequest
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.text.phrases import format_count, format_size
 
 PAGE_FILES = 200
@@ -61,7 +63,7 @@ class AsideService:
 
     def _list_page(self, start: bytes) -> messages.AsideListReply:
         view = self.kernel.storage.records.engine.view()
-        entries: list[messages.AsideEntry] = []
+        entries: list[AsideEntry] = []
         chunk_count = 0
         cursor = None
         for file_id, file in set_aside.walk_files(view, start):
@@ -72,7 +74,7 @@ class AsideService:
             chunk_count += len(file.version.chunks)
         totals = set_aside.read_totals(view)
         stamp = totals.stamp if set_aside.has_rows(view) else None
-        page = messages.AsidePage(totals.files, totals.size, stamp, entries, cursor)
+        page = AsidePage(totals.files, totals.size, stamp, entries, cursor)
         return messages.AsideListReply(page)
 
     def _read_file(self, file_id: bytes) -> messages.AsideReadReply:
@@ -156,10 +158,10 @@ def unexportable_reason(file: SetAsideFile) -> str:
     return ""
 
 
-def _make_entry(view: View, file_id: bytes, file: SetAsideFile) -> messages.AsideEntry:
+def _make_entry(view: View, file_id: bytes, file: SetAsideFile) -> AsideEntry:
     key = file.key.decode(errors="replace")
     version_id = version_id_of(key)
-    return messages.AsideEntry(
+    return AsideEntry(
         id=file_id.hex(),
         bucket=set_aside.read_bucket_name(view, file.bucket_id),
         key=key.partition("\0")[0] if version_id else key.replace("\0", " ").strip(),

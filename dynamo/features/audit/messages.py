@@ -1,7 +1,8 @@
 """Peer messages for searching a member's audit log."""
 
+from dynamo.api.audit import AuditEntry, Kind
 from dynamo.features.audit.coverage import LogCoverage
-from dynamo.features.audit.rules import AuditEntry, AuditQuery, Kind
+from dynamo.features.audit.rules import AuditQuery
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
 
 

@@ -14,13 +14,14 @@ import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
+from dynamo.api.audit import AuditEntry, Kind
+from dynamo.api.problems import Remedy
 from dynamo.config import Config, ConfigError
 from dynamo.errors import StorageFault
 from dynamo.features.audit.coverage import LogCoverage
 from dynamo.features.audit.coverage_tracker import CoverageTracker
 from dynamo.features.audit.messages import AuditReply, AuditSearch
 from dynamo.features.audit.requests import entries_of, is_audit_worthy
-from dynamo.features.audit.rules import AuditEntry, Kind
 from dynamo.features.audit.segments import AuditSegmentStore
 from dynamo.http.request import Request
 from dynamo.kernel.assembly.environment import Environment
@@ -28,7 +29,7 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE
 from dynamo.kernel.storage.disk.files import suggest_remedy
 from dynamo.log import LogFile
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.rest.permissions import permissions_of
 from dynamo.runtime.locks import Lock
 from dynamo.runtime.systemd_sandbox import explain_protection

@@ -6,7 +6,8 @@ from urllib.parse import unquote
 
 from msgspec.structs import replace
 
-from dynamo.features.audit.rules import REFUSED_STATUSES, AuditEntry, Kind, outcome_of
+from dynamo.api.audit import AuditEntry, Kind
+from dynamo.features.audit.rules import REFUSED_STATUSES, outcome_of
 from dynamo.features.audit.values import shorten_changes, shorten_warnings
 from dynamo.http.request import Request
 from dynamo.http.request_head import SAFE_METHODS

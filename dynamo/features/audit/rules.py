@@ -1,10 +1,10 @@
 """Audit entries, queries and result merging."""
 
 from collections.abc import Mapping, Sequence
-from typing import Literal
 
 import msgspec
 
+from dynamo.api.audit import AuditEntry, Kind, Outcome
 from dynamo.features.audit.filters import (
     find_literal_start,
     is_printed_client,
@@ -14,9 +14,6 @@ from dynamo.features.audit.filters import (
 from dynamo.features.audit.moves import find_destination, format_move_path
 from dynamo.features.old_formats.subjects import is_subject_with_name
 from dynamo.text.setting_changes import SettingChange
-
-Kind = Literal["delete", "change", "refusal", "expiry", "request"]
-Outcome = Literal["done", "refused", "failed", "unknown"]
 
 SHARES: Mapping[Kind, float] = {
     "delete": 0.5,
@@ -39,119 +36,36 @@ SortKey = tuple[int, str]
 """An entry's cluster-wide sort key: (sequence number, member name)."""
 
 
-class AuditEntry(msgspec.Struct, omit_defaults=True, kw_only=True):
-    """An audit log entry. Empty fields are omitted."""
+def files_of(entry: AuditEntry) -> list[str]:
+    """`file` and, for a move, its new name."""
+    destination = find_destination(entry.action, entry.target)
+    return [entry.file, destination] if destination else [entry.file]
 
-    time: str = ""
-    """The time at which the request ended."""
 
-    key: str
-    """The id of the access key, or `admin`, `metrics`, `nobody`, `lifecycle`, `rebuild`, or
-    `everybody` if `access` is open."""
+def share_of(entry: AuditEntry) -> Kind:
+    """The kind whose capacity the entry uses.
 
-    name: str = ""
-    """The key's display name at the time of the request."""
+    Backup programs renew the lock of every file, which must not evict changes of settings, or
+    the release of a lock.
+    """
+    is_lock_change = entry.kind == "change" and entry.action in _FILE_LOCK_ACTIONS
+    if is_lock_change and not any(map(_weakens_lock, entry.changes)):
+        return "request"
+    return entry.kind
 
-    address: str
-    action: str
-    """The HTTP method and route, or the S3 action."""
 
-    target: str
-    """The path, or the bucket, the file, the key or the member that the request was about."""
+def has_issuer(entry: AuditEntry, issuer: str, url: str | None) -> bool:
+    """Match an issuer's name or URL. `url` finds the entries that lack `issuer_name`."""
+    if not entry.issuer_name and entry.issuer == url:
+        return True
+    return issuer in (entry.issuer, entry.issuer_name)
 
-    outcome: Outcome
-    """`unknown` if the client disconnected before the response. In that case, and after a 5xx
-    status, the request may still have taken effect."""
 
-    status: int
-    """The HTTP status, 0 if there is none."""
-
-    kind: Kind
-
-    file: str = ""
-    """`BUCKET/KEY`, or `BUCKET/` if the request was about a whole bucket."""
-
-    version: str = ""
-    """The version ID, if a version was permanently deleted, or its lock was changed."""
-
-    left_out: int = 0
-    """The number of entries dropped before this one."""
-
-    number: int = 0
-    """Sequence number: microseconds since the epoch, incremented if needed to be unique."""
-
-    node: str = ""
-    """The process that recorded the entry. Set only in search results."""
-
-    subject: str = ""
-    """The holder of temporary credentials. Without `issuer`, the key's holder chose this name."""
-
-    issuer: str = ""
-    """The identity provider that confirmed the subject."""
-
-    issuer_name: str = ""
-    display_name: str = ""
-    """The subject's name at the time of the login. People may be able to change it."""
-
-    changes: tuple[SettingChange, ...] = ()
-    """The settings that the request changed. Large values are shortened."""
-
-    warnings: tuple[str, ...] = ()
-
-    action_text: str = ""
-    """The action in the words of `dynamo audit`, such as `delete`. Set only in search results."""
-
-    target_text: str = ""
-    """What `action_text` was done to."""
-
-    claimed_key: str = ""
-    """The id of the key that `nobody` has named, but not proved. Anyone may know an id."""
-
-    claimed_name: str = ""
-
-    target_key: str = ""
-    """The id of the key that the request creates, changes or revokes, or whose grants it edits."""
-
-    target_name: str = ""
-
-    received_bytes: int | None = None
-    """The size of the request's body. Of a request with several entries, the first has it."""
-
-    sent_bytes: int | None = None
-    """The part of the response's body that was sent."""
-
-    seconds: float | None = None
-    """The duration of the request."""
-
-    @property
-    def files(self) -> list[str]:
-        """`file` and, for a move, its new name."""
-        destination = find_destination(self.action, self.target)
-        return [self.file, destination] if destination else [self.file]
-
-    @property
-    def share(self) -> Kind:
-        """The kind whose capacity the entry uses.
-
-        Backup programs renew the lock of every file, which must not evict changes of settings, or
-        the release of a lock.
-        """
-        is_lock_change = self.kind == "change" and self.action in _FILE_LOCK_ACTIONS
-        if is_lock_change and not any(map(_weakens_lock, self.changes)):
-            return "request"
-        return self.kind
-
-    def has_issuer(self, issuer: str, url: str | None) -> bool:
-        """Match an issuer's name or URL. `url` finds the entries that lack `issuer_name`."""
-        if not self.issuer_name and self.issuer == url:
-            return True
-        return issuer in (self.issuer, self.issuer_name)
-
-    def has_subject(self, subject: str) -> bool:
-        """Match a subject, alone or as `NAME (SUBJECT)`."""
-        if self.issuer and not self.issuer_name and is_subject_with_name(self.subject, subject):
-            return True
-        return subject in (self.subject, f"{self.display_name} ({self.subject})")
+def has_subject(entry: AuditEntry, subject: str) -> bool:
+    """Match a subject, alone or as `NAME (SUBJECT)`."""
+    if entry.issuer and not entry.issuer_name and is_subject_with_name(entry.subject, subject):
+        return True
+    return subject in (entry.subject, f"{entry.display_name} ({entry.subject})")
 
 
 class AuditQuery(msgspec.Struct, frozen=True):
@@ -186,7 +100,7 @@ class AuditQuery(msgspec.Struct, frozen=True):
         )
 
     def matches_issuer(self, entry: AuditEntry) -> bool:
-        return not self.issuer or entry.has_issuer(self.issuer, self.issuer_url)
+        return not self.issuer or has_issuer(entry, self.issuer, self.issuer_url)
 
     def prefilters(self) -> list[list[bytes]]:
         """Return substrings for prefiltering: a matching line contains one from each list."""
@@ -205,7 +119,7 @@ class AuditQuery(msgspec.Struct, frozen=True):
 
     def _matches_client(self, entry: AuditEntry) -> bool:
         named_keys = entry.claimed_key, entry.claimed_name, entry.target_key, entry.target_name
-        if self.key in ("", entry.key, entry.name, *named_keys) or entry.has_subject(self.key):
+        if self.key in ("", entry.key, entry.name, *named_keys) or has_subject(entry, self.key):
             return True
         return is_printed_client(self.key) and matches_printed_client(
             msgspec.to_builtins(entry), self.key
@@ -216,7 +130,9 @@ class AuditQuery(msgspec.Struct, frozen=True):
             return True
         if entry.kind == "delete" and entry.file == self._bucket:
             return True
-        paths = (path for file in entry.files for path in list_printed_paths(file, entry.version))
+        paths = (
+            path for file in files_of(entry) for path in list_printed_paths(file, entry.version)
+        )
         return any(matches_file_filter(path, self.file) for path in paths)
 
     @property

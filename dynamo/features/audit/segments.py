@@ -17,7 +17,8 @@ from operator import attrgetter
 import attrs
 import msgspec
 
-from dynamo.features.audit.rules import SHARES, AuditEntry, AuditQuery, Kind
+from dynamo.api.audit import AuditEntry, Kind
+from dynamo.features.audit.rules import SHARES, AuditQuery, share_of
 from dynamo.kernel.hosts import host_of, member_name, process_index_of
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.runtime.folder import Folder
@@ -62,14 +63,14 @@ class AuditSegmentStore:
         try:
             for entry in entries:
                 line = _encode(entry) + b"\n"
-                segment = self._open_segments.get(entry.share)
+                segment = self._open_segments.get(share_of(entry))
                 # A lower sequence number means that the clock stepped backwards.
-                fits = segment and segment.size + len(line) <= self._segment_bytes(entry.share)
+                fits = segment and segment.size + len(line) <= self._segment_bytes(share_of(entry))
                 if segment is None or not fits or entry.number <= segment.last_number:
                     self._write(lines)
-                    self._evict_oldest(entry.share)
+                    self._evict_oldest(share_of(entry))
                     segment = _OpenSegment(self._segment_name(entry))
-                    self._open_segments[entry.share] = segment
+                    self._open_segments[share_of(entry)] = segment
                 segment.size = segment.size + len(line)
                 segment.last_number = entry.number
                 lines.setdefault(segment.name, []).append(line)
@@ -111,7 +112,7 @@ class AuditSegmentStore:
 
     def _segment_name(self, first_entry: AuditEntry) -> str:
         process = "" if self._is_primary else f"-{process_index_of(self.member) + 1}"
-        return f"{first_entry.share}-{first_entry.number:016d}{process}.log"
+        return f"{share_of(first_entry)}-{first_entry.number:016d}{process}.log"
 
     def _writer_name(self, name: str) -> str:
         match = _SEGMENT_NAME.fullmatch(name)

@@ -8,7 +8,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dynamo.features.audit.rules import AuditEntry
+from dynamo.api.audit import AuditEntry
+from dynamo.features.audit.rules import files_of
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.hybrid_clock import wall_ms_of
 from dynamo.text.redaction import HIDDEN, redact_link
@@ -32,11 +33,11 @@ def show_to_owner(entry: AuditEntry, name: str, owned: Mapping[str, Bucket]) -> 
         bucket = owned.get(bucket_of(file))
         return bucket is not None and _is_in_lifetime(entry, bucket)
 
-    if not any(bucket_of(file) == name and is_owned(file) for file in entry.files):
+    if not any(bucket_of(file) == name and is_owned(file) for file in files_of(entry)):
         return None
     if not is_owned(entry.file):
         return replace(entry, file=HIDDEN)
-    return entry if all(map(is_owned, entry.files)) else replace(entry, target=HIDDEN)
+    return entry if all(map(is_owned, files_of(entry))) else replace(entry, target=HIDDEN)
 
 
 def bucket_of(file: str) -> str:

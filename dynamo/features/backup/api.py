@@ -13,9 +13,9 @@ from dynamo.errors import (
     OperationRefused,
     TooLarge,
 )
-from dynamo.features.access.permissions import access_of
 from dynamo.features.backup.catalog import CatalogService
-from dynamo.features.backup.rules import protocol
+from dynamo.features.backup.rules import protocol, routes
+from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
 from dynamo.features.feed.rules.changes import PositionExpired
 from dynamo.features.record_transfer.export import CONTENT_MISSING, BucketExporter
 from dynamo.features.record_transfer.ingest import RecordImporter
@@ -26,19 +26,24 @@ from dynamo.features.record_transfer.routes import (
     describe_binary_response,
     describe_binary_route,
     encode_response,
-    read_params,
+    require_permanent_key,
+    serve_binary,
 )
 from dynamo.features.record_transfer.rules.protocol import (
     SEGMENT_BYTES,
     ContentWanted,
+    ListedRecords,
     ListingWanted,
     OfBucket,
+    Outcome,
+    RecordOutcome,
     RecordsToRestore,
     RecordsWanted,
     SegmentToStore,
+    SegmentUpload,
     UploadWanted,
 )
-from dynamo.http.errors import HttpResponse
+from dynamo.features.record_transfer.rules.records import SavedRecord
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import (
     FILE_WRITE,
@@ -48,7 +53,7 @@ from dynamo.http.route_description import (
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.names import check_key
 from dynamo.rest.bucket_editor import BucketEditor
-from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.rest.serving import serve
 
 _RESPONSES = describe_binary_response("backup")
 _describe_route = partial(describe_binary_route, "backup")
@@ -62,25 +67,19 @@ class BackupApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/backup/catalog", methods=["GET"])
+    @serve(app, routes.read_catalog, first=require_permanent_key, encode=encode_response)
     @describe("Backups", balancing="slow", responses=_RESPONSES)
-    async def read_catalog(self, request: Request) -> HttpResponse:
-        """Export all buckets, settings, access keys and permissions, including secrets."""
-        access_of(request).require_permanent_key("back up or restore the cluster")
-        read_query(request, NO_PARAMETERS)
+    async def read_catalog(self, request: Request) -> Catalog:
         return await self._export_catalog(request, None)
 
-    @app.route("/v1/backup/catalog", methods=["POST"])
+    @serve_binary(app, routes.read_catalog_changes)
     @describe("Backups", balancing="once", body=BINARY_BODY, responses=_RESPONSES)
-    async def read_catalog_changes(self, request: Request) -> HttpResponse:
-        """Export the same, but of the revocations only some that a backup lacks."""
-        return await self._export_catalog(
-            request, await read_params(request, protocol.CatalogWanted)
-        )
+    async def read_catalog_changes(self, request: Request, body: protocol.CatalogWanted) -> Catalog:
+        return await self._export_catalog(request, body)
 
     async def _export_catalog(
         self, request: Request, params: protocol.CatalogWanted | None
-    ) -> HttpResponse:
+    ) -> Catalog:
         request.audit_note = AuditNote(is_change=True)
         catalog = await self.catalog.read(params)
         if catalog.sealing_keys and request.access.kind != "admin" and not request.is_local():
@@ -89,54 +88,44 @@ class BackupApi:
                 "This node requires no admin token, so it exports the cluster's keys only to "
                 "clients on its own machine. Run the command there, or set `access: keys`.",
             )
-        return encode_response(catalog)
+        return catalog
 
-    @app.route("/v1/backup/changes", methods=["POST"])
+    @serve_binary(app, routes.list_changed_files)
     @_describe_route(PositionExpired, unaudited=READ_ONLY)
-    async def list_changed_files(self, request: Request) -> HttpResponse:
-        """List the files whose content or metadata has changed."""
-        params = await read_params(request, protocol.ChangesWanted)
-        bucket = await self.catalog.find_bucket(params)
-        page = await self.catalog.feed.read(bucket.name, params.position or None, with_minor=True)
+    async def list_changed_files(
+        self, request: Request, body: protocol.ChangesWanted
+    ) -> protocol.ChangedFiles:
+        bucket = await self.catalog.find_bucket(body)
+        page = await self.catalog.feed.read(bucket.name, body.position or None, with_minor=True)
         keys = [change.key for change in page.changes]
-        return encode_response(
-            protocol.ChangedFiles(keys, page.next, page.has_more, page.is_complete)
-        )
+        return protocol.ChangedFiles(keys, page.next, page.has_more, page.is_complete)
 
-    @app.route("/v1/backup/listing", methods=["POST"])
+    @serve_binary(app, routes.list_records)
     @_describe_route(unaudited=READ_ONLY)
-    async def list_records(self, request: Request) -> HttpResponse:
-        """List files with all their versions and siblings."""
-        params = await read_params(request, ListingWanted)
-        source = await self._open_source(params)
-        return encode_response(await source.list_records(params.after, params.until))
+    async def list_records(self, request: Request, body: ListingWanted) -> ListedRecords:
+        source = await self._open_source(body)
+        return await source.list_records(body.after, body.until)
 
-    @app.route("/v1/backup/records", methods=["POST"])
+    @serve_binary(app, routes.read_records)
     @_describe_route(unaudited=READ_ONLY)
-    async def read_records(self, request: Request) -> HttpResponse:
-        """Read the content of small files, and the chunk digests of large ones."""
-        params = await read_params(request, RecordsWanted)
-        for name in params.names:
+    async def read_records(self, request: Request, body: RecordsWanted) -> list[SavedRecord]:
+        for name in body.names:
             check_name(*name)
-        source = await self._open_source(params)
-        return encode_response(await source.read_records(params.names))
+        source = await self._open_source(body)
+        return await source.read_records(body.names)
 
-    @app.route("/v1/backup/content", methods=["POST"])
+    @serve_binary(app, routes.read_content)
     @_describe_route(
         OperationRefused("replaced", "The version no longer exists."),
         OperationRefused("missing", CONTENT_MISSING),
         unaudited=READ_ONLY,
     )
-    async def read_content(self, request: Request) -> None:
-        """Read a byte range of a large file as stored, without decrypting it."""
-        params = await read_params(request, ContentWanted)
-        check_name(params.key, params.version_id)
-        source = await self._open_source(params)
-        length_header = (b"Content-Length", b"%d" % (params.stop - params.start))
+    async def read_content(self, request: Request, body: ContentWanted) -> None:
+        check_name(body.key, body.version_id)
+        source = await self._open_source(body)
+        length_header = (b"Content-Length", b"%d" % (body.stop - body.start))
         try:
-            async with aclosing(
-                cast("AsyncGenerator[bytes]", await source.stream(params))
-            ) as pieces:
+            async with aclosing(cast("AsyncGenerator[bytes]", await source.stream(body))) as pieces:
                 async for piece in pieces:
                     if not request.startedWriting:
                         request.begin(200, [*BINARY_HEADERS, length_header])
@@ -144,78 +133,66 @@ class BackupApi:
         except MissingChunks:
             raise OperationRefused("missing", CONTENT_MISSING) from None
 
-    @app.route("/v1/backup/verify", methods=["POST"])
+    @serve_binary(app, routes.verify_content)
     @_describe_route(
         OperationRefused("replaced", "The version no longer exists."), unaudited=READ_ONLY
     )
-    async def verify_content(self, request: Request) -> HttpResponse:
-        """Check that a byte range of a large file is readable, without sending it."""
-        params = await read_params(request, ContentWanted)
-        check_name(params.key, params.version_id)
-        if params.stop - params.start > SEGMENT_BYTES:
+    async def verify_content(self, request: Request, body: ContentWanted) -> bool:
+        check_name(body.key, body.version_id)
+        if body.stop - body.start > SEGMENT_BYTES:
             raise TooLarge("range", SEGMENT_BYTES)
-        source = await self._open_source(params)
-        return encode_response(await source.is_readable(params))
+        source = await self._open_source(body)
+        return await source.is_readable(body)
 
-    @app.route("/v1/backup/entries", methods=["POST"])
+    @serve_binary(app, routes.restore_entries)
     @_describe_route(
         OperationRefused("settings_changed", "The access settings changed during the restore.")
     )
-    async def restore_entries(self, request: Request) -> HttpResponse:
-        """Restore access keys, permissions, revocations and remotes."""
-        params = await read_params(request, protocol.EntriesToRestore)
+    async def restore_entries(
+        self, request: Request, body: protocol.EntriesToRestore
+    ) -> list[Outcome]:
         self.catalog.coordinator.replicas.require_joined()
-        return encode_response(await self.catalog.restore_entries(params))
+        return await self.catalog.restore_entries(body)
 
-    @app.route("/v1/backup/buckets", methods=["POST"])
+    @serve_binary(app, routes.begin_bucket)
     @_describe_route(
         OperationRefused("other_bucket", "The cluster has another bucket of this name.")
     )
-    async def begin_bucket(self, request: Request) -> HttpResponse:
-        """Create a bucket from a backup."""
-        params = await read_params(request, protocol.BucketToRestore)
+    async def begin_bucket(self, request: Request, body: protocol.BucketToRestore) -> SavedBucket:
         self.catalog.coordinator.replicas.require_joined()
-        with BucketEditor(self.catalog.coordinator, request, params.saved.name).report_recovery():
-            return encode_response(await self.catalog.begin_bucket(params))
+        with BucketEditor(self.catalog.coordinator, request, body.saved.name).report_recovery():
+            return await self.catalog.begin_bucket(body)
 
-    @app.route("/v1/backup/files", methods=["POST"])
+    @serve_binary(app, routes.restore_records)
     @_describe_route(unaudited=FILE_WRITE)
-    async def restore_records(self, request: Request) -> HttpResponse:
-        """Restore files with their original timestamps and version ids."""
-        params = await read_params(request, RecordsToRestore)
-        for record in params.records:
+    async def restore_records(
+        self, request: Request, body: RecordsToRestore
+    ) -> list[RecordOutcome]:
+        for record in body.records:
             check_name(record.key, record.version_id)
-        target = await self._open_target(params)
-        return encode_response(await target.restore(params, request.body))
+        target = await self._open_target(body)
+        return await target.restore(body, request.body)
 
-    @app.route("/v1/backup/uploads", methods=["POST"])
+    @serve_binary(app, routes.find_upload)
     @_describe_route(unaudited=FILE_WRITE)
-    async def find_upload(self, request: Request) -> HttpResponse:
-        """Start or resume the segmented restore of a very large file."""
-        params = await read_params(request, UploadWanted)
-        check_key(params.key)
-        target = await self._open_target(params)
-        return encode_response(await target.find_upload(params))
+    async def find_upload(self, request: Request, body: UploadWanted) -> SegmentUpload:
+        check_key(body.key)
+        target = await self._open_target(body)
+        return await target.find_upload(body)
 
-    @app.route("/v1/backup/segments", methods=["POST"])
+    @serve_binary(app, routes.store_segment)
     @_describe_route(unaudited=FILE_WRITE)
-    async def store_segment(self, request: Request) -> HttpResponse:
-        """Store a segment of a very large file."""
-        params = await read_params(request, SegmentToStore)
-        check_key(params.key)
-        target = await self._open_target(params)
-        await target.store_segment(params, request.body)
-        return encode_response(None)
+    async def store_segment(self, request: Request, body: SegmentToStore) -> None:
+        check_key(body.key)
+        target = await self._open_target(body)
+        await target.store_segment(body, request.body)
 
-    @app.route("/v1/backup/finish", methods=["POST"])
+    @serve_binary(app, routes.finish_bucket)
     @_describe_route()
-    async def finish_bucket(self, request: Request) -> HttpResponse:
-        """Enable a restored bucket's lifecycle rules, webhooks and mirrors."""
-        params = await read_params(request, protocol.BucketToFinish)
-        bucket = await self.catalog.find_bucket(params)
+    async def finish_bucket(self, request: Request, body: protocol.BucketToFinish) -> None:
+        bucket = await self.catalog.find_bucket(body)
         with BucketEditor(self.catalog.coordinator, request, bucket.name).report_recovery():
-            await self.catalog.finish_bucket(params)
-        return encode_response(None)
+            await self.catalog.finish_bucket(body)
 
     async def _open_source(self, params: OfBucket) -> BucketExporter:
         return BucketExporter(self.catalog.coordinator, await self.catalog.find_bucket(params))

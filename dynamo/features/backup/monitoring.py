@@ -5,16 +5,17 @@ from collections.abc import Iterator
 import attrs
 import msgspec
 
-from dynamo.features.access.permissions import access_of
-from dynamo.http.errors import HttpResponse, json_response
+from dynamo.api import maintenance as api
+from dynamo.api.model import LastBackup
+from dynamo.features.access.permissions import permanent_key_to
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.model.formats.last_backup import LAST_BACKUP, LastBackup, read_last_backup
-from dynamo.rest.json_body import read_json
+from dynamo.kernel.model.formats.last_backup import LAST_BACKUP, read_last_backup
+from dynamo.rest.serving import serve
 
 
 @attrs.define(eq=False, repr=False)
@@ -25,16 +26,13 @@ class LastBackupApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/backup/last", methods=["POST"])
-    @describe("Backups", balancing="once", body=LastBackup, responses={200: LastBackup})
-    async def record_backup(self, request: Request) -> HttpResponse:
-        """Record a complete backup, for `dynamo status` and the metrics."""
-        access_of(request).require_permanent_key("back up or restore the cluster")
-        backup = await read_json(request, LastBackup)
+    @serve(app, api.record_backup, first=permanent_key_to("back up or restore the cluster"))
+    @describe("Backups", balancing="once")
+    async def record_backup(self, request: Request, body: LastBackup) -> LastBackup:
         self.coordinator.replicas.require_joined()
-        content = BucketProperties(entry=msgspec.json.encode(backup))
+        content = BucketProperties(entry=msgspec.json.encode(body))
         await self.coordinator.buckets.create_or_update(LAST_BACKUP, content, change=True)
-        return json_response(backup)
+        return body
 
 
 def last_backup_gauges(coordinator: Coordinator) -> Iterator[Gauge]:

@@ -12,6 +12,7 @@ from shlex import quote
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.api.problems import Remedy
 from dynamo.config.schema import BootstrapConfig
 from dynamo.errors import BadRequest, BucketExists, DynamoError
 from dynamo.features.access.keys import AccessKeyManager, KeyExists, NoSuchKey
@@ -21,7 +22,7 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import BOOTSTRAP_PREFIX
 from dynamo.log import make_logger
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.runtime.repeater import Repeater
 from dynamo.text.bucket_kinds import S3_PROPERTIES
 

@@ -3,18 +3,20 @@
 Each setting requires the same permission as its S3 operation.
 """
 
+from functools import partial
+
 import attrs
 from msgspec import UNSET
 
+from dynamo.api import settings as api
 from dynamo.errors import NoSuchBucket, ResultReplaced, SettingsFull, UnsupportedFeature
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.bucket_settings.permissions import require_change, select_readable
-from dynamo.features.bucket_settings.rules.request import SettingsChange
-from dynamo.features.bucket_settings.rules.values import Replication, Settings, describe_settings
+from dynamo.features.bucket_settings.rules.request import encode_documents, list_given_fields
+from dynamo.features.bucket_settings.rules.values import describe_settings
 from dynamo.features.tags.rules import InvalidTags
-from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import ParameterTypes, describe, documented
+from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.quorum_options import resolve_options
@@ -22,16 +24,9 @@ from dynamo.kernel.coordinator.requests import RequestOptions
 from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, BucketProperties
 from dynamo.kernel.model.names import decode_bucket
 from dynamo.rest.bucket_editor import BucketEditor
-from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import IDEMPOTENCY_HEADER, read_query
-
-_ONLY: ParameterTypes = {
-    "only": documented(
-        str,
-        "The fields to return, separated by commas. Only their permissions are needed. `readable` "
-        "selects all that the client may read.",
-    )
-}
+from dynamo.rest.json_body import json_up_to
+from dynamo.rest.parameters import IDEMPOTENCY_HEADER
+from dynamo.rest.serving import serve
 
 
 @attrs.define(eq=False, repr=False)
@@ -40,14 +35,13 @@ class SettingsApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/buckets/<bucket>/settings", methods=["GET"])
-    @describe(
-        "Buckets", needs="handler", balancing="repeat", query=_ONLY, responses={200: Settings}
-    )
-    async def get_settings(self, request: Request, bucket: str) -> HttpResponse:
-        """Get a bucket's versioning, lifecycle, CORS, policy and other settings."""
+    @serve(app, api.get_settings)
+    @describe("Buckets", needs="handler", balancing="repeat")
+    async def get_settings(
+        self, request: Request, bucket: str, query: api.SettingsQuery
+    ) -> api.Settings:
         name = decode_bucket(bucket)
-        only = read_query(request, _ONLY).get("only")
+        only = query.get("only")
         try:
             properties = (await self.coordinator.find_bucket(name)).properties
         except NoSuchBucket:
@@ -57,33 +51,33 @@ class SettingsApi:
         settings = describe_settings(name, properties)
         settings.replication = self._describe_replication(properties)
         settings.default_n = self.coordinator.buckets.defaults.n
-        return json_response(Settings(**{field: getattr(settings, field) for field in fields}))
+        return api.Settings(**{field: getattr(settings, field) for field in fields})
 
-    def _describe_replication(self, properties: BucketProperties) -> Replication:
+    def _describe_replication(self, properties: BucketProperties) -> api.Replication:
         host_count = max(len(self.coordinator.view.ring.hosts), 1)
         defaults = self.coordinator.buckets.defaults
         options = resolve_options(RequestOptions(), properties, defaults, host_count, "read")
         quorum = properties.quorum or defaults.quorum
-        return Replication(options.n, options.r, options.w, quorum)
+        return api.Replication(options.n, options.r, options.w, quorum)
 
-    @app.route("/v1/buckets/<bucket>/settings", methods=["PUT"])
+    @serve(app, api.change_settings, json_up_to(DOCUMENTS_BYTES_MAX))
     @describe(
         "Buckets",
         needs="any key",
         balancing="repeat",
         headers=IDEMPOTENCY_HEADER,
-        body=SettingsChange,
-        responses={200: Settings},
         errors=(ResultReplaced, SettingsFull, PolicyError, InvalidTags, UnsupportedFeature),
     )
-    async def change_settings(self, request: Request, bucket: str) -> HttpResponse:
-        """Change the given bucket settings atomically."""
+    async def change_settings(
+        self, request: Request, bucket: str, body: api.SettingsChange
+    ) -> api.Settings:
         name = decode_bucket(bucket)
-        changes = await read_json(request, SettingsChange, DOCUMENTS_BYTES_MAX)
         await self.coordinator.find_bucket(name)
-        require_change(request, name, changes)
+        require_change(request, name, body)
         editor = BucketEditor(self.coordinator, request, name)
-        update = editor.preview_documents if changes.dry_run else editor.change_documents
-        settings = describe_settings(name, (await update(changes.documents)).properties)
-        values = {field: getattr(settings, field) for field in changes.list_given_fields()}
-        return json_response(Settings(**values, warnings=list(request.warnings) or UNSET))
+        update = editor.preview_documents if body.dry_run else editor.change_documents
+        settings = describe_settings(
+            name, (await update(partial(encode_documents, body))).properties
+        )
+        values = {field: getattr(settings, field) for field in list_given_fields(body)}
+        return api.Settings(**values, warnings=list(request.warnings) or UNSET)

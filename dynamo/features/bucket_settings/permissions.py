@@ -2,10 +2,11 @@
 
 from collections.abc import Sequence
 
+from dynamo.api.settings import SettingsChange
 from dynamo.errors import AccessDenied, BadRequest
 from dynamo.features.access.permissions import access_of
 from dynamo.features.access.rules.session_limits import SHARING_S3_REQUESTS
-from dynamo.features.bucket_settings.rules.request import SettingsChange
+from dynamo.features.bucket_settings.rules.request import list_given_fields
 from dynamo.http.request import Request
 from dynamo.kernel.model.formats.settings import SETTINGS
 from dynamo.text.phrases import format_names
@@ -86,7 +87,7 @@ def _is_denied(request: Request, action: str, bucket: str) -> bool:
 def require_change(request: Request, bucket: str, changes: SettingsChange) -> None:
     """Require the permission of the S3 operation for each field. Raises `AccessDenied`."""
     access = access_of(request)
-    for field in changes.list_given_fields() or (*_BASIC_FIELDS, *_PROMISED_FIELDS):
+    for field in list_given_fields(changes) or (*_BASIC_FIELDS, *_PROMISED_FIELDS):
         is_policy_removal = field == "policy" and changes.policy is None
         action = "DeleteBucketPolicy" if is_policy_removal else f"Put{_ACTIONS[field]}"
         try:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import attrs
 
+from dynamo.api.problems import Remedy
 from dynamo.features.compaction.retries import Cause, Setback
 from dynamo.features.compaction.rules import FILE_SHARE_MIN, Usage
 from dynamo.features.compaction.task import StoreCompactor
@@ -13,7 +14,7 @@ from dynamo.kernel.background.snapshot_hold import HOLD_REASON, SnapshotHold
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.storage.disk.engine import Engine
 from dynamo.kernel.storage.disk.lmdb_locations import SPARE_FOLDER
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.text.phrases import format_names, format_size
 
 

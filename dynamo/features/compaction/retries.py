@@ -4,7 +4,7 @@ from enum import Enum, auto
 
 import attrs
 
-from dynamo.bounds import backoff
+from dynamo.common.bounds import backoff
 from dynamo.errors import Corrupt, DynamoError, NotReady, StorageFull
 from dynamo.features.compaction.rules import Usage
 from dynamo.text.quantities import DAY_S

@@ -7,10 +7,9 @@ from importlib import resources
 from importlib.resources.abc import Traversable
 
 import attrs
-import msgspec
 from blake3 import blake3
-from msgspec import UNSET, UnsetType
 
+from dynamo.api import node as api
 from dynamo.features.console.scripts import bundle_scripts
 from dynamo.http.errors import JSON, HttpResponse, NoSuchRoute, NotForS3, json_response
 from dynamo.http.request import Request
@@ -20,18 +19,8 @@ from dynamo.kernel.interfaces import ClusterView
 from dynamo.ops.cluster.routing_api import read_cluster_id
 from dynamo.rest.conditional_requests import is_not_modified
 from dynamo.rest.parameters import ETAG_HEADER, IF_NONE_MATCH_HEADER, NOT_MODIFIED
+from dynamo.rest.serving import serve
 
-LINKS = (
-    "/openapi.json",
-    "/v1/problems",
-    "/v1/cluster",
-    "/v1/ring",
-    "/v1/buckets",
-    "/v1/background",
-    "/v1/repair",
-    "/readyz",
-    "/metrics",
-)
 TYPES = {
     "html": b"text/html; charset=utf-8",
     "css": b"text/css; charset=utf-8",
@@ -46,24 +35,6 @@ POLICY = (
     b"media-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; "
     b"frame-src 'self' blob:; frame-ancestors 'none'"
 )
-
-
-class _Greeting(msgspec.Struct, kw_only=True):
-    """The API's entry points. Names and ids are omitted for unauthenticated clients."""
-
-    service: str = "dynamo"
-    node: str | UnsetType = UNSET
-    cluster: str | UnsetType = UNSET
-    cluster_id: str | UnsetType = UNSET
-    """As in `/v1/cluster`."""
-
-    openapi: str = "/openapi.json"
-    """The path of the OpenAPI document."""
-
-    reference: str = "/#/api"
-    """The path of the API reference in the console."""
-
-    links: tuple[str, ...] = LINKS
 
 
 _HTML_TYPE = "text/html"
@@ -88,47 +59,50 @@ class ConsoleApi:
 
     app = ApiRoutes()
 
-    @app.route("/", methods=["GET"])
+    @serve(app, api.get_front_page, ignores_query=True)
     @describe(
         "Node",
         needs="greeting",
         balancing="repeat",
         responses={
             200: ResponseSpec(
-                {JSON.decode(): _Greeting, _HTML_TYPE: str}, "Links, or the console."
+                {JSON.decode(): api.GreetingJson, _HTML_TYPE: str}, "Links, or the console."
             ),
             304: NOT_MODIFIED,
         },
     )
     def get_front_page(self, request: Request) -> HttpResponse:
-        """Get the API's entry points. A browser gets the console."""
         if request.is_signed_for_s3:
             raise NotForS3
         if _HTML_TYPE in (request.header(b"accept") or ""):
             return self._serve_file(request, "index.html")
         return self._entry_points_response(request)
 
-    @app.route("/v1", methods=["GET"])
+    @serve(app, api.get_links, ignores_query=True)
     @describe(
         "Node",
         needs="greeting",
         balancing="repeat",
         responses={
-            200: _Greeting,
             303: ResponseSpec(
                 None, "A browser is redirected to the API reference.", {"Location": str}
-            ),
+            )
         },
     )
     def get_links(self, request: Request) -> HttpResponse:
-        """Get the API's entry points. A browser is redirected to the API reference."""
         if _HTML_TYPE in (request.header(b"accept") or ""):
-            return HttpResponse(303, [(b"Location", _Greeting().reference.encode()), _VARY_HEADER])
+            return HttpResponse(
+                303, [(b"Location", api.GreetingJson().reference.encode()), _VARY_HEADER]
+            )
         return self._entry_points_response(request)
 
     def _entry_points_response(self, request: Request) -> HttpResponse:
         is_anonymous = request.access.kind == "nobody"
-        content = _Greeting() if is_anonymous else _Greeting(node=self.name, cluster=self.cluster)
+        content = (
+            api.GreetingJson()
+            if is_anonymous
+            else api.GreetingJson(node=self.name, cluster=self.cluster)
+        )
         if self.view is not None and not is_anonymous:
             content.cluster_id = read_cluster_id(self.view)
         return json_response(content, headers=[_VARY_HEADER])

@@ -5,10 +5,9 @@ from collections.abc import Callable, Iterable, Iterator
 import attrs
 import msgspec
 
-from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
+from dynamo.api import deliveries as api
 from dynamo.features.deliveries.rules.problems import is_recent
 from dynamo.features.deliveries.service import DeliveryService
-from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
@@ -16,15 +15,10 @@ from dynamo.http.shared_result import MAX_AGE_HEADER, SharedResult, read_max_age
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.metrics import Gauge
 from dynamo.kernel.model.names import decode_bucket
+from dynamo.rest.serving import serve
 from dynamo.text.redaction import redact_target_text
 
 _LABELS = ("kind", "target")
-
-
-class _Deliveries(msgspec.Struct):
-    """The state of each webhook and mirror."""
-
-    deliveries: list[DeliveryStatus]
 
 
 @attrs.define(eq=False, repr=False)
@@ -32,23 +26,16 @@ class DeliveriesApi:
     coordinator: Coordinator
     deliveries: DeliveryService
 
-    _statuses: SharedResult[list[DeliveryStatus]] = attrs.field(init=False)
+    _statuses: SharedResult[list[api.DeliveryStatus]] = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._statuses = SharedResult(self.coordinator.clock, self.deliveries.read_statuses)
 
     app = ApiRoutes()
 
-    @app.route("/v1/deliveries", methods=["GET"])
-    @describe(
-        "Changes",
-        needs="observe",
-        balancing="repeat",
-        headers=MAX_AGE_HEADER,
-        responses={200: _Deliveries},
-    )
-    async def list_all_deliveries(self, request: Request) -> HttpResponse:
-        """Get the state of the webhooks and mirrors of all buckets."""
+    @serve(app, api.list_all_deliveries, ignores_query=True)
+    @describe("Changes", needs="observe", balancing="repeat", headers=MAX_AGE_HEADER)
+    async def list_all_deliveries(self, request: Request) -> api.Deliveries:
         await self.coordinator.list_buckets()  # Fails if this node has not joined yet.
         statuses = await self._statuses.get(read_max_age(request))
         if request.access.kind == "key":
@@ -56,21 +43,18 @@ class DeliveriesApi:
                 msgspec.structs.replace(status, last_error=redact_target_text(status.last_error))
                 for status in statuses
             ]
-        return json_response(_Deliveries(statuses))
+        return api.Deliveries(statuses)
 
-    @app.route("/v1/buckets/<bucket>/deliveries", methods=["GET"])
-    @describe(
-        "Changes", needs="GetBucketNotification", balancing="repeat", responses={200: _Deliveries}
-    )
-    async def list_deliveries(self, request: Request, bucket: str) -> HttpResponse:
-        """Get the state of the webhooks and mirrors of a bucket."""
+    @serve(app, api.list_deliveries, ignores_query=True)
+    @describe("Changes", needs="GetBucketNotification", balancing="repeat")
+    async def list_deliveries(self, request: Request, bucket: str) -> api.Deliveries:
         source = await self.coordinator.find_bucket(decode_bucket(bucket))
-        return json_response(_Deliveries(await self.deliveries.read_statuses(source.name)))
+        return api.Deliveries(await self.deliveries.read_statuses(source.name))
 
 
 def delivery_readings(deliveries: DeliveryService) -> Iterator[Gauge]:
     """Yield the metrics of the deliveries that this member runs, by target."""
-    by_target: dict[tuple[str, str], list[DeliveryStatus]] = {
+    by_target: dict[tuple[str, str], list[api.DeliveryStatus]] = {
         target: [] for target in deliveries.schedulers
     }
     for status in deliveries.local_statuses():

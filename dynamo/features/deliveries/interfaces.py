@@ -3,9 +3,10 @@
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
+from dynamo.api.deliveries import DeliveryStatus, Kind
 from dynamo.errors import Unavailable
 from dynamo.features.deliveries.rules.delete_order import Damage, DeletePermits
-from dynamo.features.deliveries.rules.deliveries import Delivery, DeliveryStatus, Kind
+from dynamo.features.deliveries.rules.deliveries import Delivery
 from dynamo.features.feed.rules.changes import Change
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.ops.problems.rules.snapshot import Problem

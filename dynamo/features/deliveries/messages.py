@@ -1,6 +1,6 @@
 """Peer messages that query the status of a member's webhook and mirror workers."""
 
-from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
+from dynamo.api.deliveries import DeliveryStatus
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
 
 

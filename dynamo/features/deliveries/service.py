@@ -12,17 +12,13 @@ from typing import Any, NamedTuple
 from twisted.internet.defer import DeferredList, succeed
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.api.deliveries import DeliveryStatus
 from dynamo.features.deliveries.coroutine_group import CoroutineGroup
 from dynamo.features.deliveries.http_client.client import HttpClientFactory
 from dynamo.features.deliveries.interfaces import TargetKind
 from dynamo.features.deliveries.messages import DeliveriesRead, DeliveriesReply
 from dynamo.features.deliveries.progress import DeliveryCheckpointStore
-from dynamo.features.deliveries.rules.deliveries import (
-    Delivery,
-    DeliveryStatus,
-    is_troubled,
-    rank_members,
-)
+from dynamo.features.deliveries.rules.deliveries import Delivery, is_troubled, rank_members
 from dynamo.features.deliveries.rules.problems import sort_by_urgency
 from dynamo.features.deliveries.worker import (
     DeliveryWorker,

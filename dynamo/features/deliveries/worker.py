@@ -13,7 +13,8 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from dynamo.bounds import backoff
+from dynamo.api.deliveries import DeliveryStatus
+from dynamo.common.bounds import backoff
 from dynamo.errors import DynamoError
 from dynamo.features.deliveries.coroutine_group import CoroutineGroup
 from dynamo.features.deliveries.interfaces import (
@@ -26,7 +27,7 @@ from dynamo.features.deliveries.interfaces import (
 from dynamo.features.deliveries.progress import DeliveryCheckpointStore, DeliveryProgress
 from dynamo.features.deliveries.rules.backlog import PAUSE_MAX_S, Backlog
 from dynamo.features.deliveries.rules.delete_order import DeleteOrder, DeletePermits
-from dynamo.features.deliveries.rules.deliveries import EXAMPLE_KEYS_MAX, Delivery, DeliveryStatus
+from dynamo.features.deliveries.rules.deliveries import EXAMPLE_KEYS_MAX, Delivery
 from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.rules.changes import EVERYTHING, Change, ChangePage, PositionExpired
 from dynamo.kernel.model.formats.versions import NULL

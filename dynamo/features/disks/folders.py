@@ -11,11 +11,11 @@ from typing import Protocol
 
 import msgspec
 
+from dynamo.common.atomic_file import is_leftover_temp_file, replace_file
 from dynamo.errors import DynamoError
 from dynamo.features.disks.rules.disk_list import DiskList, DiskProbeResult, Label
 from dynamo.kernel.storage.disk.files import disk_space, drop_cache
 from dynamo.kernel.storage.disk.label import read_label
-from dynamo.runtime.atomic_file import is_leftover_temp_file, replace_file
 from dynamo.runtime.blocked_threads import read_io_wait
 from dynamo.runtime.systemd_sandbox import DYNAMIC_USER_IDS, find_protecting_unit
 

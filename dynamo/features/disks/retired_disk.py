@@ -12,6 +12,7 @@ from pathlib import Path
 
 import attrs
 
+from dynamo.common.paths import is_dir, list_matching
 from dynamo.config.member_settings import member_directory
 from dynamo.errors import Corrupt, MissingChunks, StorageFault
 from dynamo.features.multicore.directories import PRESERVED_PREFIX
@@ -31,7 +32,6 @@ from dynamo.kernel.storage.records.set_aside import ASIDE, FILE_ROW
 from dynamo.kernel.storage.row_codec import FRAGMENT
 from dynamo.kernel.storage.salvage.inspection import read_catalog
 from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
-from dynamo.runtime.paths import is_dir, list_matching
 
 CHUNK_FOLDERS = (*(f"{number:02x}" for number in range(256)), UNCLAIMED, QUARANTINE)
 

@@ -20,6 +20,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
 
+from dynamo.api.disks import SalvageProgress, SalvageRequest, UnlistedFile
 from dynamo.errors import (
     BadRequest,
     Corrupt,
@@ -61,50 +62,6 @@ READ_TIMEOUT_S = 60.0
 """The read timeout in seconds. A timeout aborts the salvage."""
 
 ERRORS_MAX = 20
-
-
-class SalvageRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """A request to salvage a directory."""
-
-    node: str
-    """The name of the node that receives this request."""
-
-    folder: str
-    """The absolute path of a former disk or data directory of any node of this cluster."""
-
-
-class UnlistedFile(msgspec.Struct):
-    """A file that was not salvaged, because the cluster has no record of it."""
-
-    bucket: str
-    """The name of the bucket, or its id if the cluster does not know it."""
-
-    key: str
-    version: str
-
-
-class SalvageProgress(msgspec.Struct):
-    """The results of a salvage so far."""
-
-    examined: int = 0
-    """The number of chunks found in the directory."""
-
-    chunks: int = 0
-    """Missing or corrupt copies of chunks that were repaired."""
-
-    fragments: int = 0
-    """The number of fragments imported."""
-
-    unlisted: int = 0
-    """The number of files on the disk that the cluster does not know: deleted or lost."""
-
-    unlisted_files: list[UnlistedFile] = []
-    """The unknown files found since the previous progress line."""
-
-    errors: list[str] = []
-    """The first errors that occurred."""
-
-    is_done: bool = False
 
 
 @attrs.define(eq=False, repr=False)

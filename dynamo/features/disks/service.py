@@ -12,11 +12,11 @@ from functools import partial
 from pathlib import Path
 
 import attrs
-import msgspec
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
+from dynamo.api.disks import DiskChange, DiskPlan
 from dynamo.config.restart_request import request_restart
 from dynamo.errors import BadRequest, NotReady, OperationRefused
 from dynamo.features.disks import folders as local_folders
@@ -55,69 +55,6 @@ from dynamo.text.phrases import format_size
 # How often a request checks whether the supervisor has picked up its change.
 POLL_S = 0.1
 POLLS_MAX = 40
-
-
-class DiskChange(msgspec.Struct, forbid_unknown_fields=True):
-    """A change of a node's disks. With both `add` and `remove`, one disk replaces the other."""
-
-    node: str
-    """The name of the node that receives this request."""
-
-    add: str | None = None
-    """The absolute path of an empty directory. An existing disk is measured again, and its pending
-    removal is cancelled."""
-
-    remove: str | None = None
-    """The path of the disk to remove, or its name in `/v1/cluster`."""
-
-    size: int | None = None
-    """The capacity in bytes by which the added disk is weighted. Defaults to its usable space."""
-
-    force: bool = False
-    """Proceed even if the directory shares a file system, or the data may not fit."""
-
-    accept_loss: bool = False
-    """Remove a failed disk even if it may hold the last replica of some files."""
-
-    dry_run: bool = False
-    """Only return the plan."""
-
-
-class DiskPlan(msgspec.Struct):
-    """The effect of a change of disks. The sizes are estimates, in bytes."""
-
-    added: str | None
-    removed: str | None
-    """The name of the removed disk in `/v1/cluster`."""
-
-    size: int | None
-    """The capacity by which the added disk is weighted."""
-
-    used: int
-    """The size of all files, each counted once."""
-
-    room_before: int | None
-    room_after: int | None
-    """The cluster's logical capacity after the change, or null if unknown."""
-
-    limited_by: str | None
-    """The node whose disk will be full first."""
-
-    moved: int
-    is_lost: bool
-    """True if the removed disk has failed, so that its data is rebuilt from other nodes."""
-
-    loss: str | None
-    """A description of the data that may be lost."""
-
-    restarts: bool
-    """True if the node will restart, which happens only for its first disk change."""
-
-    cancels_removal: bool = False
-    """True if the added disk was being removed, and now stays."""
-
-    warning: str = ""
-    """Says if the data would not fit with space left for uploads."""
 
 
 @attrs.define(eq=False, repr=False)

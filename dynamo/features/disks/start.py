@@ -11,6 +11,7 @@ from pathlib import Path
 
 import attrs
 
+from dynamo.common.paths import exists, lexists
 from dynamo.config import Config, ConfigError
 from dynamo.config.first_start import other_seeds
 from dynamo.config.member_settings import member_directory
@@ -33,7 +34,6 @@ from dynamo.features.multicore.directories import find_used_indexes
 from dynamo.kernel.storage.directory.opening import ACCEPT_LOSS_MARKER
 from dynamo.kernel.storage.disk.files import make_private_directory, suggest_remedy
 from dynamo.ops.capacity.fit import DiskUsage
-from dynamo.runtime.paths import exists, lexists
 
 PROBE_TIMEOUT_S = 5.0
 """The timeout for probing disks, in seconds."""

@@ -1,13 +1,12 @@
 """REST routes for a bucket's erasure coding scheme, its space savings and fragment locations."""
 
 from functools import partial
-from typing import Annotated, Literal
 
 import attrs
-import msgspec
-from msgspec import UNSET, Meta, UnsetType
+from msgspec import UNSET
 from msgspec.structs import replace
 
+from dynamo.api import erasure_coding as api
 from dynamo.errors import BadRequest, NotReady, OperationRefused, ResultReplaced, SettingsFull
 from dynamo.features.erasure_coding.forecasts import CodeForecaster
 from dynamo.features.erasure_coding.messages import FragmentsReply
@@ -19,7 +18,6 @@ from dynamo.features.erasure_coding.rules.descriptions import (
 )
 from dynamo.features.erasure_coding.rules.placement import CodePlan
 from dynamo.features.erasure_coding.rules.scheme import (
-    AFTER_S_MAX,
     CODE,
     OFF,
     CodeSetting,
@@ -28,7 +26,6 @@ from dynamo.features.erasure_coding.rules.scheme import (
 )
 from dynamo.features.erasure_coding.status import CodingStatusCollector
 from dynamo.features.erasure_coding.totals import TIMEOUT_S, CodedTotal
-from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
@@ -43,20 +40,10 @@ from dynamo.kernel.redundancy.rules.shards import Location, count_tolerable_fail
 from dynamo.kernel.wire.redundancy_messages import FileRef
 from dynamo.rest.bucket_editor import BucketEditor
 from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import (
-    IDEMPOTENCY_HEADER,
-    NO_PARAMETERS,
-    read_query,
-)
+from dynamo.rest.parameters import IDEMPOTENCY_HEADER
 from dynamo.rest.permissions import permissions_of
+from dynamo.rest.serving import serve
 from dynamo.text.phrases import format_count
-
-_PREVIEW_QUERY: ParameterTypes = {
-    "code": documented(str, "Preview this scheme, such as `4+2`, instead of the bucket's.")
-}
-_VERSION_QUERY: ParameterTypes = {
-    "version_id": documented(str, "An older version, in a bucket with versioning.")
-}
 
 _PREFER: ParameterTypes = {
     "Prefer": documented(str, "`return=minimal` estimates `saved_bytes`, which is cheaper.")
@@ -67,137 +54,21 @@ _LESS_SAFE = OperationRefused(
 _NO_SPACE = OperationRefused("too_little_room", "The erasure-coded files would no longer fit.")
 
 
-class CodeChange(msgspec.Struct, forbid_unknown_fields=True):
-    """A change to a bucket's erasure coding. Omitted fields keep their values."""
-
-    code: Annotated[str, Meta(description='a code such as "4+2", or "off"')] | UnsetType = UNSET
-    """K+M: K data and M parity fragments. `off` converts files back to replicas."""
-
-    after_s: Annotated[int, Meta(ge=0, le=AFTER_S_MAX, description="seconds")] | UnsetType = UNSET
-    """The age at which a file is erasure-coded. The default is one hour."""
-
-    force: bool = False
-    """Accept a scheme that tolerates fewer failures than replication, or would fill a disk."""
-
-    def apply_to(self, properties: BucketProperties, default_copies: int) -> CodeSetting:
-        """Return the new setting. Raises `BadRequest`."""
-        old_setting = code_setting_of(properties)
-        copies = properties.n or default_copies
-        after_s = old_setting.after_s if self.after_s is UNSET else self.after_s
-        new_setting = parse_code_setting(
-            old_setting.code if self.code is UNSET else self.code, after_s
-        )
-        if new_setting.k == 1 and self.after_s is not UNSET:
-            raise BadRequest(
-                "bad_code", "A minimum age needs an erasure coding scheme. Set one too."
-            )
-        if new_setting.code != old_setting.code:
-            _require_enough_replicas(new_setting, copies)
-        return new_setting
-
-
-class _Code(msgspec.Struct):
-    """A bucket's erasure coding scheme and its effect. Sizes cover files above 1 MiB."""
-
-    bucket: str
-    code: str
-    """The configured scheme, or `off`."""
-
-    after_s: int
-    in_use: str
-    """The effective scheme, limited by the number of nodes and zones. `off` means replication."""
-
-    machines: int
-    """The number of nodes in the ring. The configured scheme needs K+M."""
-
-    survives: int
-    """The node failures that a large file survives with the effective scheme."""
-
-    disk_per_byte: float
-    """Raw bytes stored per byte of a very large file with the effective scheme."""
-
-    copies: int
-    """The number of replicas without erasure coding."""
-
-    needs_force: bool
-    """True if the configured scheme tolerates fewer node or zone failures than replication."""
-
-    says: str
-    """A readable summary of storage overhead and fault tolerance."""
-
-    coded_bytes: int = 0
-    """The logical size of the erasure-coded files."""
-
-    waiting_bytes: int = 0
-    """The logical size of the large files that are still replicated."""
-
-    saved_bytes: int = 0
-    """Disk space saved compared with replication. Negative if the fragments take more."""
-
-    saved_exact: bool = True
-    """False if `saved_bytes` is an estimate, for example from a sample of a large bucket."""
-
-    exact: bool = True
-    """False if members did not answer, or have not counted all their files yet."""
-
-    busy: bool = False
-    """True while members check, build or move fragments."""
-
-    checking: bool = False
-    """True until all fragments are confirmed on the holders that are up."""
-
-    waits_for: str = ""
-    """Why encoding, rebuilding or moving is blocked. Empty if it is not."""
-
-
-class _Codes(msgspec.Struct):
-    """The buckets that use or have used erasure coding."""
-
-    buckets: list[_Code]
-
-    partial: bool
-    """True if there are others, which the client may not see."""
-
-
-class _Fragment(msgspec.Struct):
-    """A fragment of a file."""
-
-    node: str
-    member: str
-    """The process or disk of the node, such as `n1/2`."""
-
-    k: int
-    index: int
-    """Indexes below `k` are data, and the others parity. With k = 1, each fragment is a replica."""
-
-    state: Literal["there", "missing", "damaged", "away", "moving"]
-    """`away`: the member did not respond. `moving`: to be deleted once the new holders confirm."""
-
-
-class _CodedVersion(msgspec.Struct):
-    """A version of a file that is large enough for erasure coding."""
-
-    id: str
-    coded: bool
-    """True if at least one owner has freed its replica."""
-
-    copies: list[str]
-    """The members that still store a replica."""
-
-    fragments: list[_Fragment]
-    spare: int = 0
-    """Further member failures that the content survives. Negative if it is unreadable."""
-
-    says: str = ""
-    """A readable summary of how the version is stored. Empty without erasure coding."""
-
-
-class _Fragments(msgspec.Struct):
-    """The fragments of a file."""
-
-    in_use: str
-    versions: list[_CodedVersion]
-    """One entry per sibling. Empty if the file is small or does not exist."""
+def apply_code_change(
+    change: api.CodeChange, properties: BucketProperties, default_copies: int
+) -> CodeSetting:
+    """Return the new setting. Raises `BadRequest`."""
+    old_setting = code_setting_of(properties)
+    copies = properties.n or default_copies
+    after_s = old_setting.after_s if change.after_s is UNSET else change.after_s
+    new_setting = parse_code_setting(
+        old_setting.code if change.code is UNSET else change.code, after_s
+    )
+    if new_setting.k == 1 and change.after_s is not UNSET:
+        raise BadRequest("bad_code", "A minimum age needs an erasure coding scheme. Set one too.")
+    if new_setting.code != old_setting.code:
+        _require_enough_replicas(new_setting, copies)
+    return new_setting
 
 
 @attrs.define(eq=False, repr=False)
@@ -208,27 +79,19 @@ class ErasureCodingApi:
     plans: CodePlanRegistry
     status: CodingStatusCollector
     forecasts: CodeForecaster
-    _all_codes: SharedResult[list[_Code]] = attrs.field(init=False)
+    _all_codes: SharedResult[list[api.Code]] = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._all_codes = SharedResult(self.coordinator.clock, self._describe_all_buckets)
 
     app = ApiRoutes()
 
-    @app.route("/v1/codes", methods=["GET"])
-    @describe(
-        "Buckets",
-        needs="any key",
-        balancing="repeat",
-        headers={**_PREFER, **MAX_AGE_HEADER},
-        responses={200: _Codes},
-    )
-    async def list_codes(self, request: Request) -> HttpResponse:
-        """List the erasure coding scheme and space savings of each bucket that has one."""
-        read_query(request, NO_PARAMETERS)
+    @serve(app, api.list_codes)
+    @describe("Buckets", needs="any key", balancing="repeat", headers={**_PREFER, **MAX_AGE_HEADER})
+    async def list_codes(self, request: Request) -> api.Codes:
         is_observer = request.access.is_observer
         if (max_age_s := read_max_age(request)) and is_observer:
-            return json_response(_Codes(await self._all_codes.get(max_age_s), partial=False))
+            return api.Codes(await self._all_codes.get(max_age_s), partial=False)
         all_buckets = await self._list_coded_buckets()
         buckets = [
             bucket
@@ -237,60 +100,43 @@ class ErasureCodingApi:
         ]
         measures = request.header(b"prefer") != "return=minimal"
         codes = await self._describe_buckets(buckets, measures=measures)
-        return json_response(_Codes(codes, partial=len(buckets) < len(all_buckets)))
+        return api.Codes(codes, partial=len(buckets) < len(all_buckets))
 
-    @app.route("/v1/buckets/<bucket>/code", methods=["GET"])
-    @describe(
-        "Buckets",
-        needs="see bucket",
-        balancing="repeat",
-        query=_PREVIEW_QUERY,
-        responses={200: _Code},
-    )
-    async def get_code(self, request: Request, bucket: str) -> HttpResponse:
-        """Get a bucket's erasure coding scheme, or preview another scheme."""
-        params = read_query(request, _PREVIEW_QUERY)
+    @serve(app, api.get_code)
+    @describe("Buckets", needs="see bucket", balancing="repeat")
+    async def get_code(self, request: Request, bucket: str, query: api.CodePreview) -> api.Code:
         bucket_config = await self.coordinator.find_bucket(decode_bucket(bucket))
-        if "code" not in params:
-            return json_response((await self._describe_buckets([bucket_config]))[0])
+        if "code" not in query:
+            return (await self._describe_buckets([bucket_config]))[0]
         plan = self.plans.make_plan(bucket_config)
         # An unescaped plus arrives as a space.
-        setting = parse_code_setting(params["code"].replace(" ", "+"), plan.setting.after_s)
+        setting = parse_code_setting(query["code"].replace(" ", "+"), plan.setting.after_s)
         _require_enough_replicas(setting, plan.copies)
-        return json_response(_code_json(self._preview_plan(bucket_config, setting)))
+        return _code_json(self._preview_plan(bucket_config, setting))
 
-    @app.route("/v1/buckets/<bucket>/code", methods=["PUT"])
+    @serve(app, api.set_code, partial(read_json, code="bad_code", label="code"))
     @describe(
         "Buckets",
         needs="configure",
         balancing="repeat",
         headers=IDEMPOTENCY_HEADER,
-        body=CodeChange,
-        responses={200: _Code},
         errors=(_LESS_SAFE, _NO_SPACE, ResultReplaced, SettingsFull),
     )
-    async def set_code(self, request: Request, bucket: str) -> HttpResponse:
-        """Set a bucket's erasure coding scheme. Large files are encoded in the background."""
+    async def set_code(self, request: Request, bucket: str, body: api.CodeChange) -> api.Code:
         name = decode_bucket(bucket)
-        change = await read_json(request, CodeChange, code="bad_code", label="code")
-        await self.check_change(await self.coordinator.find_bucket(name), change)
-        edit = partial(self._encode_change, change)
+        await self.check_change(await self.coordinator.find_bucket(name), body)
+        edit = partial(self._encode_change, body)
         updated_bucket = await BucketEditor(self.coordinator, request, name).change_documents(edit)
-        return json_response((await self._describe_buckets([updated_bucket]))[0])
+        return (await self._describe_buckets([updated_bucket]))[0]
 
-    @app.route("/v1/buckets/<bucket>/fragments/<rest:key>", methods=["GET"])
-    @describe(
-        "Cluster",
-        needs="read",
-        balancing="repeat",
-        query=_VERSION_QUERY,
-        responses={200: _Fragments},
-    )
-    async def list_fragments(self, request: Request, bucket: str, key: str) -> HttpResponse:
-        """Get the fragments of a file, and the members that have them."""
+    @serve(app, api.list_fragments)
+    @describe("Cluster", needs="read", balancing="repeat")
+    async def list_fragments(
+        self, request: Request, bucket: str, key: str, query: api.FragmentsQuery
+    ) -> api.Fragments:
         coordinator = self.coordinator
         path = decode_key(key)
-        version_id = read_query(request, _VERSION_QUERY).get("version_id", "")
+        version_id = query.get("version_id", "")
         if version_id and not is_version_id(version_id):
             raise BadRequest("bad_parameter", "version_id must be the id of a version.")
         bucket_config = await coordinator.find_bucket(decode_bucket(bucket))
@@ -312,17 +158,21 @@ class ErasureCodingApi:
         versions = _versions_json(
             plan, stored_key.encode(), replies, dict(zip(contents, locations, strict=True))
         )
-        return json_response(_Fragments(plan.in_use, versions))
+        return api.Fragments(plan.in_use, versions)
 
-    async def check_change(self, bucket: Bucket, change: CodeChange) -> dict[str, str]:
+    async def check_change(self, bucket: Bucket, change: api.CodeChange) -> dict[str, str]:
         """Return the configuration entries that a change would write, or raise its refusal."""
-        setting = change.apply_to(bucket.properties, self.plans.records.buckets.default_copies)
+        setting = apply_code_change(
+            change, bucket.properties, self.plans.records.buckets.default_copies
+        )
         if setting.code != code_setting_of(bucket.properties).code and not change.force:
             await self._require_safe(self._preview_plan(bucket, setting))
         return self._encode_change(change, bucket.properties)
 
-    def _encode_change(self, change: CodeChange, properties: BucketProperties) -> dict[str, str]:
-        setting = change.apply_to(properties, self.plans.records.buckets.default_copies)
+    def _encode_change(
+        self, change: api.CodeChange, properties: BucketProperties
+    ) -> dict[str, str]:
+        setting = apply_code_change(change, properties, self.plans.records.buckets.default_copies)
         return {} if setting.text == (properties.document(CODE) or OFF) else {CODE: setting.text}
 
     def _preview_plan(self, bucket: Bucket, setting: CodeSetting) -> CodePlan:
@@ -347,12 +197,12 @@ class ErasureCodingApi:
     async def _list_coded_buckets(self) -> list[Bucket]:
         return [b for b in await self.coordinator.list_buckets() if b.properties.document(CODE)]
 
-    async def _describe_all_buckets(self) -> list[_Code]:
+    async def _describe_all_buckets(self) -> list[api.Code]:
         return await self._describe_buckets(await self._list_coded_buckets())
 
     async def _describe_buckets(
         self, buckets: list[Bucket], *, measures: bool = True
-    ) -> list[_Code]:
+    ) -> list[api.Code]:
         plans = [self.plans.make_plan(bucket) for bucket in buckets]
         coded_plans = [plan for plan in plans if plan.bucket.properties.document(CODE)]
         totals = await self.status.totals(coded_plans, measures=measures) if coded_plans else {}
@@ -369,10 +219,10 @@ def _require_enough_replicas(setting: CodeSetting, copies: int) -> None:
         )
 
 
-def _code_json(plan: CodePlan, total: CodedTotal | None = None) -> _Code:
+def _code_json(plan: CodePlan, total: CodedTotal | None = None) -> api.Code:
     setting = plan.setting
     copies = min(plan.copies, len(plan.ring.hosts))
-    code = _Code(
+    code = api.Code(
         bucket=plan.bucket.name,
         code=setting.code,
         after_s=setting.after_s,
@@ -399,12 +249,12 @@ def _code_json(plan: CodePlan, total: CodedTotal | None = None) -> _Code:
 
 def _versions_json(
     plan: CodePlan, key: bytes, replies: dict[str, FragmentsReply], locations: dict[bytes, Location]
-) -> list[_CodedVersion]:
-    versions: dict[tuple[str, bytes], _CodedVersion] = {}
+) -> list[api.CodedVersion]:
+    versions: dict[tuple[str, bytes], api.CodedVersion] = {}
     for name, reply in sorted(replies.items()):
         for version_id, content, is_coded in reply.versions:
             version = versions.setdefault(
-                (version_id, content), _CodedVersion(version_id, False, [], [])
+                (version_id, content), api.CodedVersion(version_id, False, [], [])
             )
             version.coded |= is_coded
             version.copies += [] if is_coded else [name]
@@ -419,7 +269,7 @@ def _versions_json(
             plan, version.spare, [k for _, k, _ in shards], is_coded=version.coded
         )
         for name, index in plan.holders(key).items() if shards or version.coded else ():
-            fragment = _Fragment(host_of(name), name, plan.k, index, "there")
+            fragment = api.FragmentJson(host_of(name), name, plan.k, index, "there")
             if (name, plan.k, index) not in shards:
                 fragment.state = "missing" if name in replies else "away"
             elif name in location.damaged_members:
@@ -427,6 +277,6 @@ def _versions_json(
             shards.discard((name, plan.k, index))
             version.fragments.append(fragment)
         version.fragments += [
-            _Fragment(host_of(n), n, k, i, "moving") for n, k, i in sorted(shards)
+            api.FragmentJson(host_of(n), n, k, i, "moving") for n, k, i in sorted(shards)
         ]
     return list(versions.values())

@@ -8,7 +8,7 @@ from functools import partial
 
 import attrs
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.features.erasure_coding.capacity import ConversionSpaceChecker, needs_forecast
 from dynamo.features.erasure_coding.chunk_lookup import find_fragment_rows

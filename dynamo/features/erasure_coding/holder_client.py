@@ -7,7 +7,7 @@ from typing import Literal, NamedTuple
 import attrs
 from msgspec.structs import replace
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.errors import DynamoError, PeerProtocolError
 from dynamo.features.erasure_coding.messages import (
     CodedFile,

@@ -4,6 +4,7 @@ from typing import Literal
 
 import msgspec
 
+from dynamo.api.erasure_coding import OrphanEntry
 from dynamo.features.erasure_coding.rules.evidence import ContentState
 from dynamo.features.erasure_coding.rules.placement import Terms
 from dynamo.kernel.model.formats.fragments import Cut, Dots, content_id
@@ -207,17 +208,6 @@ class ReadContentStates(PeerRequest[ContentStatesReply], frozen=True, tag=247):
     lane = CHORES
 
     contents: tuple[Content, ...]
-
-
-class OrphanEntry(msgspec.Struct, frozen=True):
-    """A file of which only fragments are left."""
-
-    id: str
-    bucket: str
-    key: str
-    version_id: str | None
-    size: int
-    """The approximate bytes of its fragments on all nodes."""
 
 
 class OrphansReply(PeerReply, frozen=True, tag=248):

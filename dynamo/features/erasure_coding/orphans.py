@@ -12,7 +12,8 @@ from itertools import islice
 import attrs
 import msgspec
 
-from dynamo.features.erasure_coding.messages import Content, ListOrphans, OrphanEntry, OrphansReply
+from dynamo.api.erasure_coding import PAGE_FILES, OrphanEntry
+from dynamo.features.erasure_coding.messages import Content, ListOrphans, OrphansReply
 from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.rules.evidence import ContentState
 from dynamo.features.erasure_coding.scanner import QUEUE_MAX
@@ -21,8 +22,6 @@ from dynamo.kernel.redundancy.rules.shards import group_shards
 from dynamo.kernel.redundancy.service import OrphanProvider
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact
 from dynamo.kernel.wire.redundancy_messages import OrphanedShards, ShardSet
-
-PAGE_FILES = 200
 
 SHARDS_ROW = b"orphaned shards"
 """The `meta` key for the last result of `list_shards` for which all members were up."""

@@ -12,7 +12,7 @@ from itertools import compress, islice
 
 import attrs
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.errors import DynamoError, Overloaded, StorageFault
 from dynamo.features.erasure_coding.chunk_lookup import find_fragment_rows
 from dynamo.features.erasure_coding.fragment_builder import FragmentBuild, FragmentBuilder

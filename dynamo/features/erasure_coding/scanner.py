@@ -13,7 +13,7 @@ from typing import NamedTuple
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.bounds import backoff
+from dynamo.common.bounds import backoff
 from dynamo.features.erasure_coding.holder_client import BATCH_CHUNKS_MAX, HolderClient, Verdict
 from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.rules.placement import CodePlan, Terms

@@ -6,7 +6,7 @@ from itertools import islice
 
 import attrs
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.errors import DynamoError
 from dynamo.features.erasure_coding.messages import (
     Content,

@@ -1,10 +1,9 @@
 """Copies tags, locks and the ACL to a restored version, and warns about those it cannot copy."""
 
-from typing import Literal
-
 import attrs
 import msgspec
 
+from dynamo.api.copies import Remark
 from dynamo.features.access.permissions import (
     RequestAccess,
     arguments_from_attributes,
@@ -26,24 +25,6 @@ from dynamo.kernel.model.documents import text_of
 from dynamo.kernel.model.formats.merge_attributes import LEGAL_HOLD, RETENTION
 from dynamo.kernel.model.formats.versions import LOCK
 from dynamo.kernel.model.record import Version
-
-RemarkCode = Literal[
-    "maybe_older",
-    "same_second",
-    "changed_since",
-    "no_lock",
-    "no_acl",
-    "no_parts",
-    "expires",
-    "unchecked",
-]
-
-
-class Remark(msgspec.Struct, frozen=True):
-    """A warning that the restored file may differ from the original."""
-
-    code: RemarkCode
-    detail: str
 
 
 @attrs.define(eq=False, repr=False)

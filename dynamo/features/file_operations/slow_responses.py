@@ -1,21 +1,18 @@
 """The responses of operations whose duration grows with the size of a file."""
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from typing import Any
 
+from dynamo.api.fields import Keepalive
 from dynamo.http.errors import JSON, HttpResponse, error_response, error_status
 from dynamo.http.keepalive_responses import respond_with_keepalive
 from dynamo.http.request import Request
-from dynamo.http.route_description import ParameterTypes, ResponseSpec, documented
+from dynamo.http.route_description import ResponseSpec
 from dynamo.log import make_logger
-from dynamo.rest.parameters import read_flag
 
 KEEPALIVE_S = 2.0
 """Shorter than the timeouts by which clients detect a frozen node."""
 
-KEEPALIVE: ParameterTypes = {
-    "keepalive": documented(bool, "Send status 202 and whitespace if the result takes long.")
-}
 SLOW_RESPONSE = ResponseSpec(
     {JSON.decode(): dict[str, Any]},
     "With `keepalive`: whitespace, then the result or a problem document, which has a `code`.",
@@ -26,10 +23,10 @@ log = make_logger()
 
 
 async def respond_patiently(
-    request: Request, query: Mapping[str, str], run: Callable[[], Awaitable[HttpResponse]]
+    request: Request, query: Keepalive, run: Callable[[], Awaitable[HttpResponse]]
 ) -> HttpResponse | None:
     """Run an operation, with keepalives if the client has asked for them."""
-    if not read_flag(query, "keepalive"):
+    if not query.get("keepalive", False):
         return await run()
 
     def render_error(error: Exception) -> HttpResponse:

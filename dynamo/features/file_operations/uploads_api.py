@@ -2,20 +2,20 @@
 
 from collections.abc import Mapping
 from functools import partial
+from typing import cast
 
 import attrs
-import msgspec
 from msgspec.structs import replace
 
+from dynamo.api import uploads as api
+from dynamo.api.fields import Binary, PartOptions
+from dynamo.api.files import KeepAttributes, LimitedPutQuery, PutQuery
+from dynamo.api.limits import PARTS_MAX
 from dynamo.errors import BadRequest, NoSuchFile, ResultReplaced
 from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.file_operations.permissions import prepare_write_check
-from dynamo.features.file_operations.slow_responses import (
-    KEEPALIVE,
-    SLOW_RESPONSE,
-    respond_patiently,
-)
+from dynamo.features.file_operations.slow_responses import SLOW_RESPONSE, respond_patiently
 from dynamo.features.file_operations.streams import StreamContinues, make_id_suffix, store_stream
 from dynamo.features.s3.access.arguments import parse_arguments
 from dynamo.features.s3.digests import ChecksummedBody, DeclaredDigests
@@ -34,15 +34,13 @@ from dynamo.features.s3.multipart.pending import (
     start_upload,
 )
 from dynamo.features.s3.multipart.permissions import authorize_continuation, authorize_creation
-from dynamo.features.s3.multipart.stored_parts import PARTS_MAX, UploadName, find_parts, part_number
+from dynamo.features.s3.multipart.stored_parts import UploadName, find_parts, part_number
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import (
     FILE_WRITE,
-    ParameterTypes,
     ResponseSpec,
     describe,
-    documented,
 )
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.bodies.uploads import BODY_BYTES_MAX, CHUNK_BYTES, FILE_BYTES_MAX
@@ -54,31 +52,24 @@ from dynamo.rest.conditional_requests import parse_write_precondition
 from dynamo.rest.contexts import read_context
 from dynamo.rest.digests import read_digest_claims
 from dynamo.rest.json_body import read_json
-from dynamo.rest.object_response import OCTET_STREAM, Binary
+from dynamo.rest.object_response import OCTET_STREAM
 from dynamo.rest.parameters import (
     ETAG_HEADER,
     IDEMPOTENCY_HEADER,
-    NEXT_PAGE,
-    NO_PARAMETERS,
-    PAGE_LIMIT,
-    PREFIX_PARAMETER,
-    WRITE_OPTIONS,
-    Timestamp,
-    parse_bounded_int,
     read_idempotent_attempt,
     read_page_limit,
-    read_query,
     read_request_options,
 )
+from dynamo.rest.queries import read_query
+from dynamo.rest.serving import serve, serve_raw
 from dynamo.rest.v1.file_writes import (
     STORED_RESPONSE,
     WRITE_ERRORS,
-    StoredFileJson,
     describe_stored_file,
     put_response,
     read_put_request,
 )
-from dynamo.rest.v1.kept_attributes import PUT_PARAMETERS, keep_attributes
+from dynamo.rest.v1.kept_attributes import keep_attributes
 from dynamo.rest.write_headers import (
     CONTEXT_HEADERS,
     DIGEST_HEADER_TYPES,
@@ -94,92 +85,6 @@ from dynamo.text.timestamps import timestamp
 
 _PART_LIST_BYTES_MAX = 2 * 1024 * 1024
 
-_UPLOAD: ParameterTypes = {"upload": documented(str, "The id of the upload.")}
-_QUORUM: ParameterTypes = {name: WRITE_OPTIONS[name] for name in ("w", "timeout")}
-_CREATE_QUERY: ParameterTypes = {"keep_attributes": PUT_PARAMETERS["keep_attributes"]}
-_PART_QUERY: ParameterTypes = {
-    **_UPLOAD,
-    "part": documented(int, "The number of the part.", ge=1, le=PARTS_MAX),
-    **_QUORUM,
-}
-_COMPLETE_QUERY: ParameterTypes = {**_UPLOAD, **_QUORUM, **KEEPALIVE}
-_LIST_QUERY: ParameterTypes = {**PREFIX_PARAMETER, **NEXT_PAGE, **PAGE_LIMIT}
-
-
-class _UploadLimits(msgspec.Struct):
-    """The sizes that this node accepts."""
-
-    max_request_bytes: int
-    """The largest PUT, and the largest part."""
-
-    max_file_bytes: int
-    """The largest file, if its parts are equal, and multiples of 1 MiB."""
-
-    min_part_bytes: int
-    """The smallest part, except for the last one."""
-
-    max_parts: int
-    multipart: bool
-    """Always true: all members serve multipart uploads under `/v1`."""
-
-    continues_puts: bool
-    """Always true: all members honor `Prefer: multipart` in the PUT of a file."""
-
-
-class _NewUpload(msgspec.Struct):
-    """The id of the multipart upload."""
-
-    upload: str
-
-
-class _StoredPart(msgspec.Struct):
-    """A part of a multipart upload."""
-
-    number: int
-    size: int
-    etag: str
-
-
-class _ContinuedStream(_NewUpload):
-    """No file was stored. Send the further parts of this upload, and complete it."""
-
-    part: _StoredPart
-
-
-class _StoredParts(msgspec.Struct):
-    """All parts that are stored so far."""
-
-    parts: list[_StoredPart]
-
-
-class _ChosenPart(msgspec.Struct, forbid_unknown_fields=True):
-    number: int
-    etag: str
-    size: int | None = None
-    """Ignored, so that a part can be listed as it was returned."""
-
-
-class _ChosenParts(msgspec.Struct, forbid_unknown_fields=True):
-    """The parts of the file, numbered from 1 without gaps."""
-
-    parts: list[_ChosenPart]
-    size: int | None = None
-    """The size that the file must have."""
-
-
-class _UnfinishedUpload(msgspec.Struct):
-    key: str
-    upload: str
-    started: Timestamp
-
-
-class _UploadPage(msgspec.Struct):
-    """Multipart uploads that were neither completed nor aborted."""
-
-    uploads: list[_UnfinishedUpload]
-    next: str | None
-    """The `start_after` for the next page, None on the last one."""
-
 
 @attrs.define(eq=False, repr=False)
 class UploadsApi:
@@ -188,11 +93,9 @@ class UploadsApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/limits", methods=["GET"])
-    @describe("Files", needs="identity", balancing="repeat", responses={200: _UploadLimits})
-    async def get_limits(self, request: Request) -> HttpResponse:
-        """Get the limits on uploads."""
-        read_query(request, NO_PARAMETERS)
+    @serve(app, api.get_limits)
+    @describe("Files", needs="identity", balancing="repeat")
+    async def get_limits(self, request: Request) -> api.UploadLimitsJson:
         self.coordinator.replicas.require_joined()
         bodies = self.coordinator.bodies
         request_bytes = bodies.max_bytes
@@ -202,73 +105,68 @@ class UploadsApi:
             # The list of parts takes one chunk.
             chunked_bytes = FILE_BYTES_MAX if has_large_chunks else BODY_BYTES_MAX - CHUNK_BYTES
             file_bytes = max(request_bytes, min(PARTS_MAX * request_bytes, chunked_bytes))
-        return json_response(
-            _UploadLimits(
-                request_bytes,
-                file_bytes,
-                PART_BYTES_MIN,
-                PARTS_MAX,
-                multipart=True,
-                continues_puts=True,
-            )
+        return api.UploadLimitsJson(
+            request_bytes,
+            file_bytes,
+            PART_BYTES_MIN,
+            PARTS_MAX,
+            multipart=True,
+            continues_puts=True,
         )
 
-    @app.route("/v1/buckets/<bucket>/uploads/<rest:key>", methods=["POST"])
+    @serve(app, api.create_upload)
     @describe(
         "Files",
         needs="handler",
         balancing="repeat",
-        query=_CREATE_QUERY,
         headers={**IDEMPOTENCY_HEADER, **STORED_HEADER_TYPES},
-        responses={201: _NewUpload},
         unaudited=FILE_WRITE,
     )
-    async def create_upload(self, request: Request, bucket: str, key: str) -> HttpResponse:
-        """Start a multipart upload. Send the file's Content-Type and metadata, but no body.
-
-        While the upload is unfinished, the same `Idempotency-Key` returns it again.
-        """
+    async def create_upload(
+        self, request: Request, bucket: str, key: str, query: KeepAttributes
+    ) -> api.NewUpload:
         coordinator = self.coordinator
         bucket_name = decode_bucket(bucket)
         object_key = decode_key(key)
         access = await prepare_write_check(request, bucket_name, object_key)
         authorize_creation(access, coordinator.buckets.table.get(bucket_name), object_key, {})
-        query = read_query(request, _CREATE_QUERY)
         reject_unsupported_headers(request.head.fields, SUPPORTED_ON_PART - DIGEST_HEADERS)
         attributes = read_upload(request, coordinator.bodies.in_thread)
         if await attributes.body.read(1):
             raise BadRequest("bad_body", "Start the upload without a body, then send its parts.")
+        if query.get("keep_attributes"):
+            attributes = await keep_attributes(
+                request, coordinator, bucket_name, object_key, attributes, RequestOptions()
+            )
         file = PutRequest(
             bucket_name,
             object_key,
-            await keep_attributes(request, coordinator, bucket_name, object_key, attributes, query),
+            attributes,
             options=STRICT,
             # One client must not resume the upload of another.
             attempt=read_idempotent_attempt(request, f"upload {access.key_id} ".encode()),
             client_left=request.check_client_left,
         )
         upload = await start_upload(coordinator, file, partial(make_id_suffix, coordinator))
-        return json_response(_NewUpload(upload.id), 201)
+        return api.NewUpload(upload.id)
 
-    @app.route("/v1/buckets/<bucket>/uploads/<rest:key>", methods=["PUT"])
+    @serve(app, api.put_stream)
     @describe(
         "Files",
         needs="write",
         balancing="stream",
-        query=PUT_PARAMETERS,
         headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER, **FILE_HEADERS},
         body={OCTET_STREAM: Binary},
-        responses={200: STORED_RESPONSE, 202: _ContinuedStream},
+        responses={200: STORED_RESPONSE, 202: api.ContinuedStream},
         errors=(NoSuchFile, NoSuchUpload, *WRITE_ERRORS),
         unaudited=FILE_WRITE,
     )
-    async def put_stream(self, request: Request, bucket: str, key: str) -> HttpResponse:
-        """Store a stream of unknown length.
-
-        Up to `max_request_bytes`, this is the PUT of a file. Of a longer stream, send exactly one
-        byte more. All but that byte then become part 1 of a new multipart upload.
-        """
-        put = await read_put_request(request, self.coordinator, bucket, key)
+    async def put_stream(
+        self, request: Request, bucket: str, key: str, query: PutQuery
+    ) -> HttpResponse:
+        put = await read_put_request(
+            request, self.coordinator, bucket, key, cast(LimitedPutQuery, query)
+        )
         return await self.write_stream(request, put)
 
     async def write_stream(self, request: Request, put: PutRequest) -> HttpResponse:
@@ -276,27 +174,21 @@ class UploadsApi:
         try:
             result = await store_stream(self.coordinator, self.encryption, request, put)
         except StreamContinues as stream:
-            part = _StoredPart(1, stream.part.size, stream.part.etag)
-            return json_response(_ContinuedStream(stream.upload_id, part), 202)
+            part = api.StoredPart(1, stream.part.size, stream.part.etag)
+            return json_response(api.ContinuedStream(stream.upload_id, part), 202)
         return put_response(self.coordinator, put, result)
 
-    @app.route("/v1/buckets/<bucket>/uploads", methods=["GET"])
-    @describe(
-        "Files",
-        needs="ListBucketMultipartUploads",
-        balancing="repeat",
-        query=_LIST_QUERY,
-        responses={200: _UploadPage},
-    )
-    async def list_uploads(self, request: Request, bucket: str) -> HttpResponse:
-        """List the unfinished multipart uploads."""
-        query = read_query(request, _LIST_QUERY)
+    @serve(app, api.list_uploads)
+    @describe("Files", needs="ListBucketMultipartUploads", balancing="repeat")
+    async def list_uploads(
+        self, request: Request, bucket: str, query: api.UploadsQuery
+    ) -> api.UploadPage:
         limit = read_page_limit(query)
         start_after = query.get("start_after", "")
         last_id, _, last_key = start_after.partition("/")
         if start_after and not (last_id and last_key):
             raise BadRequest("bad_parameter", "start_after must be the `next` of a page.")
-        page = _UploadPage([], None)
+        page = api.UploadPage([], None)
         async for key, marker in iter_uploads(
             self.coordinator, decode_bucket(bucket), query.get("prefix", ""), "", last_key, last_id
         ):
@@ -305,27 +197,24 @@ class UploadsApi:
                 page.next = f"{page.uploads[-1].upload}/{page.uploads[-1].key}"
                 break
             _, upload_id = parse_marker_key(marker.key)
-            page.uploads.append(_UnfinishedUpload(key, upload_id, timestamp(marker.modified_ms)))
-        return json_response(page)
+            page.uploads.append(api.UnfinishedUpload(key, upload_id, timestamp(marker.modified_ms)))
+        return page
 
-    @app.route("/v1/buckets/<bucket>/parts/<rest:key>", methods=["PUT"])
+    @serve(app, api.put_part)
     @describe(
         "Files",
         needs="handler",
         balancing="stream",
-        query=_PART_QUERY,
-        required_query=("upload", "part"),
         headers={**IDEMPOTENCY_HEADER, **DIGEST_HEADER_TYPES},
         body={OCTET_STREAM: Binary},
-        responses={200: _StoredPart},
         errors=(NoSuchUpload, ResultReplaced),
         unaudited=FILE_WRITE,
     )
-    async def put_part(self, request: Request, bucket: str, key: str) -> HttpResponse:
-        """Store or replace a part. Its ETag is its MD5."""
-        query = read_query(request, _PART_QUERY)
+    async def put_part(
+        self, request: Request, bucket: str, key: str, query: api.PartQuery
+    ) -> api.StoredPart:
         name = await self._authorize(request, bucket, key, query, makes_object=False)
-        number = parse_bounded_int("part", query.get("part", ""), PARTS_MAX)
+        number = query["part"]
         options = _read_options(query)
         reject_unsupported_headers(request.head.fields, DIGEST_HEADERS)
         digests = DeclaredDigests(read_digest_claims(request.head.fields))
@@ -334,45 +223,34 @@ class UploadsApi:
         body = ChecksummedBody(request.body, digests, upload.algorithm, in_thread)
         writer = PartWriter(self.coordinator, self.encryption, request, upload, options)
         part = await writer.store(number, Upload(body=body, describe=partial(body.describe, None)))
-        return json_response(_StoredPart(number, part.size, part.etag))
+        return api.StoredPart(number, part.size, part.etag)
 
-    @app.route("/v1/buckets/<bucket>/parts/<rest:key>", methods=["GET"])
-    @describe(
-        "Files",
-        needs="ListMultipartUploadParts",
-        balancing="repeat",
-        query=_UPLOAD,
-        required_query=("upload",),
-        responses={200: _StoredParts},
-        errors=(NoSuchUpload,),
-    )
-    async def list_parts(self, request: Request, bucket: str, key: str) -> HttpResponse:
-        """List the parts of a multipart upload."""
-        name = _read_upload_name(bucket, key, read_query(request, _UPLOAD))
+    @serve(app, api.list_parts)
+    @describe("Files", needs="ListMultipartUploadParts", balancing="repeat", errors=(NoSuchUpload,))
+    async def list_parts(
+        self, request: Request, bucket: str, key: str, query: api.UploadId
+    ) -> api.StoredParts:
+        name = _read_upload_name(bucket, key, query)
         await find_upload(self.coordinator, name)
         entries = await find_parts(self.coordinator, name)
-        parts = [_StoredPart(part_number(entry), entry.size, entry.etag) for entry in entries]
-        return json_response(_StoredParts(parts))
+        parts = [api.StoredPart(part_number(entry), entry.size, entry.etag) for entry in entries]
+        return api.StoredParts(parts)
 
-    @app.route("/v1/buckets/<bucket>/parts/<rest:key>", methods=["POST"])
+    @serve_raw(app, api.complete_upload)
     @describe(
         "Files",
         needs="handler",
         balancing="keepalive",
-        query=_COMPLETE_QUERY,
-        required_query=("upload",),
         headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER},
-        body=_ChosenParts,
-        responses={200: ResponseSpec(StoredFileJson, headers=ETAG_HEADER), 202: SLOW_RESPONSE},
+        responses={200: ResponseSpec(headers=ETAG_HEADER), 202: SLOW_RESPONSE},
         errors=(NoSuchUpload, InvalidPart, PartTooSmall, NoSuchFile, *WRITE_ERRORS),
         unaudited=FILE_WRITE,
     )
     async def complete_upload(self, request: Request, bucket: str, key: str) -> HttpResponse | None:
-        """Complete a multipart upload, which stores the file."""
-        query = read_query(request, _COMPLETE_QUERY)
+        query = read_query(request, api.CompletionQuery)
         name = await self._authorize(request, bucket, key, query, makes_object=True)
         choice = await read_json(
-            request, _ChosenParts, _PART_LIST_BYTES_MAX, query=query, headers=SUPPORTED_ON_DELETE
+            request, api.ChosenParts, _PART_LIST_BYTES_MAX, headers=SUPPORTED_ON_DELETE
         )
         completion = Completion(
             coordinator=self.coordinator,
@@ -392,40 +270,37 @@ class UploadsApi:
 
         return await respond_patiently(request, query, complete)
 
-    @app.route("/v1/buckets/<bucket>/parts/<rest:key>", methods=["DELETE"])
+    @serve(app, api.delete_upload)
     @describe(
         "Files",
         needs="AbortMultipartUpload",
         balancing="repeat",
-        query=_UPLOAD,
-        required_query=("upload",),
         headers=IDEMPOTENCY_HEADER,
-        responses={204: ResponseSpec(None, "The upload and its parts were deleted.")},
         errors=(NoSuchUpload,),
         unaudited=FILE_WRITE,
     )
-    async def delete_upload(self, request: Request, bucket: str, key: str) -> HttpResponse:
-        """Abort a multipart upload."""
-        name = _read_upload_name(bucket, key, read_query(request, _UPLOAD))
+    async def delete_upload(
+        self, request: Request, bucket: str, key: str, query: api.UploadId
+    ) -> None:
+        name = _read_upload_name(bucket, key, query)
         reject_unsupported_headers(request.head.fields)
         attempt = read_idempotent_attempt(request)
         if attempt is not None:
             # Only a receipt tells a retry from a request with a wrong id.
             attempt = replace(attempt, accepts_replaced=True)
         await abort_upload(self.coordinator, name, attempt)
-        return HttpResponse(204, [])
 
     async def _authorize(
         self,
         request: Request,
         bucket: str,
         key: str,
-        query: Mapping[str, str],
+        query: api.UploadId,
         *,
         makes_object: bool,
     ) -> UploadName:
         """Return the upload that a request names, if the client may continue it."""
-        name = UploadName(decode_bucket(bucket), decode_key(key), query.get("upload", ""))
+        name = UploadName(decode_bucket(bucket), decode_key(key), query["upload"])
         access = await prepare_write_check(request, name.bucket, name.key)
         conditions = access.arguments
 
@@ -442,17 +317,17 @@ class UploadsApi:
         return _read_upload_name(bucket, key, query)
 
 
-def _read_upload_name(bucket: str, key: str, query: Mapping[str, str]) -> UploadName:
-    if not query.get("upload"):
+def _read_upload_name(bucket: str, key: str, query: api.UploadId) -> UploadName:
+    if not query["upload"]:
         raise BadRequest("bad_parameter", "Add ?upload= with the id of a multipart upload.")
     return UploadName(decode_bucket(bucket), decode_key(key), query["upload"])
 
 
-def _read_options(query: Mapping[str, str]) -> RequestOptions:
+def _read_options(query: PartOptions) -> RequestOptions:
     return replace(read_request_options(query), quorum="strict")
 
 
-def _read_listed_parts(choice: _ChosenParts) -> list[ListedPart]:
+def _read_listed_parts(choice: api.ChosenParts) -> list[ListedPart]:
     """Refuse a gap, which is a failed part if the client sends the listing of its parts back."""
     if not 0 < len(choice.parts) <= PARTS_MAX:
         raise InvalidPart(f"List 1 to {PARTS_MAX} parts.")

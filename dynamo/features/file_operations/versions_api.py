@@ -4,42 +4,28 @@ import re
 
 import attrs
 
+from dynamo.api import versions as api
 from dynamo.errors import BadRequest, CallersFault, LockChanged, NoSuchVersion, PreconditionFailed
 from dynamo.features.access.permissions import access_of
 from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.object_lock.rules import lock_reason
 from dynamo.features.versioning.sibling_deletion import delete_sibling
 from dynamo.features.versioning.version_deletion import VersionDeletion, current_version_error
-from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
 from dynamo.http.route_description import (
     FILE_DELETE,
-    ParameterTypes,
-    ResponseSpec,
     describe,
-    documented,
 )
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.formats.versions import NULL, has_versions, is_version_id
 from dynamo.kernel.model.names import decode_bucket, decode_key
 from dynamo.kernel.model.record import Version
-from dynamo.rest.parameters import (
-    IDEMPOTENCY_HEADER,
-    read_flag,
-    read_idempotent_attempt,
-    read_query,
-)
+from dynamo.rest.parameters import IDEMPOTENCY_HEADER, read_idempotent_attempt
+from dynamo.rest.serving import serve
 from dynamo.rest.write_headers import reject_unsupported_headers
 
 _SIBLING_ID = re.compile(r".+\.[0-9]+")
-_QUERY: ParameterTypes = {
-    "version": documented(str, "The id of a version, a delete marker or a sibling."),
-    "bypass_governance": documented(
-        bool, "Ignore a GOVERNANCE retention. Requires `s3:BypassGovernanceRetention`."
-    ),
-    "only_if_old": documented(bool, "Fail with 412 unless the file has a newer version."),
-}
 
 
 class VersionLocked(CallersFault):
@@ -55,25 +41,19 @@ class VersionDeletionApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/buckets/<bucket>/versions/<rest:key>", methods=["DELETE"])
+    @serve(app, api.delete_version)
     @describe(
         "Versions",
         needs="DeleteObjectVersion",
         balancing="repeat",
-        query=_QUERY,
-        required_query=("version",),
         headers=IDEMPOTENCY_HEADER,
-        responses={204: ResponseSpec(None, "The version was deleted, or did not exist.")},
         errors=(VersionLocked, LockChanged, NoSuchVersion, PreconditionFailed),
         unaudited=FILE_DELETE,
     )
-    async def delete_version(self, request: Request, bucket: str, key: str) -> HttpResponse:
-        """Delete one version permanently. If it is the newest, the one before becomes current.
-
-        The version `null` includes all siblings. If one sibling is deleted, others may get new ids.
-        """
+    async def delete_version(
+        self, request: Request, bucket: str, key: str, query: api.VersionDeleteQuery
+    ) -> None:
         file = decode_bucket(bucket), decode_key(key)
-        query = read_query(request, _QUERY)
         version_id = query.get("version", "")
         properties = (await self.coordinator.find_bucket(file[0])).properties
         is_sibling = _SIBLING_ID.fullmatch(version_id) and not has_versions(properties)
@@ -81,8 +61,8 @@ class VersionDeletionApi:
             raise BadRequest(
                 "bad_parameter", "version must be an id from the list of the file's versions."
             )
-        bypass = read_flag(query, "bypass_governance")
-        only_if_old = read_flag(query, "only_if_old")
+        bypass = query.get("bypass_governance", False)
+        only_if_old = query.get("only_if_old", False)
         reject_unsupported_headers(request.head.fields)
         request.foreground = True
 
@@ -112,4 +92,3 @@ class VersionDeletionApi:
                     require_unlocked,
                     only_if_old=only_if_old,
                 ).run()
-        return HttpResponse(204, [])

@@ -12,8 +12,8 @@ from contextlib import suppress
 
 import msgspec
 
+from dynamo.api.issuers import DURATION_S_MAX
 from dynamo.errors import NoSuchBucket, OperationRefused
-from dynamo.features.identity.rules.sts_requests import DURATION_S_MAX
 from dynamo.features.identity.rules.trust import LOGOUT_PREFIX, LOGOUTS_MAX, Issuer
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties

@@ -7,6 +7,7 @@ from contextlib import suppress
 import msgspec
 from msgspec.structs import replace
 
+from dynamo.api.problems import Remedy
 from dynamo.errors import BucketExists, CallersFault, NoSuchBucket, OperationRefused
 from dynamo.features.access.keys import NoSuchKey
 from dynamo.features.access.rules.entries import key_entry_name
@@ -23,7 +24,7 @@ from dynamo.features.identity.rules.trust import (
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX, ISSUER_PREFIX, TRUST_PREFIX
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.text.keys import is_key_id
 
 ISSUERS_MAX = 100

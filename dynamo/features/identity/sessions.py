@@ -6,6 +6,7 @@ import hmac
 import attrs
 from msgspec.structs import asdict, replace
 
+from dynamo.api.issuers import DURATION_S_MAX
 from dynamo.errors import AccessDenied, BadRequest
 from dynamo.features.access.credentials import Credentials, SessionEnded
 from dynamo.features.access.keys import ID_CHARS
@@ -22,7 +23,7 @@ from dynamo.features.identity.rules.session_token import (
     open_token,
     seal_token,
 )
-from dynamo.features.identity.rules.sts_requests import DURATION_S, DURATION_S_MAX, check_policy
+from dynamo.features.identity.rules.sts_requests import DURATION_S, check_policy
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import ADMIN, ISSUER_PREFIX
 from dynamo.text.keys import SESSION_ID_PREFIX

@@ -7,13 +7,11 @@ import base64
 import hashlib
 from collections import Counter
 from collections.abc import Iterable
-from typing import Annotated
 from urllib.parse import quote, urlencode
 
 import attrs
-import msgspec
-from msgspec import Meta
 
+from dynamo.api import issuers as api
 from dynamo.errors import AccessDenied, UnsupportedFeature
 from dynamo.features.access.enforced_access import EnforcedRequestAccess
 from dynamo.features.access.gate import AccessGate
@@ -32,64 +30,22 @@ from dynamo.features.identity.rules.trust import RELAXING_ADVICE, Issuer
 from dynamo.features.identity.sessions import SessionManager, VerifiedLogin
 from dynamo.features.identity.user_info import UserInfoReader
 from dynamo.features.identity.web_identity import WebIdentityVerifier
-from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import READ_ONLY, describe
 from dynamo.http.routes import ApiRoutes
-from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.rest.json_body import json_up_to
+from dynamo.rest.serving import NO_STORE, Reply, serve
 
 SESSION_S = 8 * 3600
 BODY_BYTES_MAX = 16 * 1024
 EXCHANGES_MAX = 64
 """Maximum concurrent code exchanges per issuer. Anonymous clients can start them."""
 
-_NO_STORE = (b"Cache-Control", b"no-store")
 _ERRORS = (NoSuchIssuer, IssuerFailed, UnsupportedFeature)
 
 
-class _SignInOptions(msgspec.Struct):
-    """The names of the issuers that have a client ID."""
-
-    issuers: list[str]
-
-
-class _SignInStart(msgspec.Struct, forbid_unknown_fields=True):
-    """The console's address, which must be registered with the issuer."""
-
-    redirect_uri: Annotated[str, Meta(max_length=1000)]
-
-
-class _SignInRedirect(msgspec.Struct):
-    """The issuer's login page, and the values that the browser keeps until it returns."""
-
-    url: str
-    state: str
-    verifier: str
-
-
-class _SignInCode(_SignInStart):
-    """The issuer's response. The client must first compare its `state` with the stored one."""
-
-    code: str
-    verifier: str
-    iss: str | None = None
-    """The parameter `iss` of the response, if it has one (RFC 9207)."""
-
-
-class _SignInSession(msgspec.Struct):
-    """Temporary credentials for an access key, or for the admin if `key_id` is null."""
-
-    key_id: str | None
-    name: str
-    credential: str
-    """The value for `Authorization: Bearer`."""
-
-
-class _SignInSessions(msgspec.Struct):
-    """One session for each access key as which the user may act."""
-
-    sessions: list[_SignInSession]
+def _audit_as_change(request: Request) -> None:
+    request.audit_note = AuditNote(is_change=True)
 
 
 @attrs.define(eq=False, repr=False)
@@ -102,30 +58,26 @@ class SignInApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/sign-in", methods=["GET"])
-    @describe("Keys", needs="identity", balancing="repeat", responses={200: _SignInOptions})
-    def list_sign_in_options(self, request: Request) -> HttpResponse:
-        """List the issuers that the console's login page offers."""
-        read_query(request, NO_PARAMETERS)
+    @serve(app, api.list_sign_in_options)
+    @describe("Keys", needs="identity", balancing="repeat")
+    def list_sign_in_options(self, request: Request) -> Reply[api.SignInOptions]:
         names = [
             name for name, issuer in self.identity.registry.issuers.items() if issuer.client_id
         ]
-        return json_response(_SignInOptions(sorted(names)), headers=[_NO_STORE])
+        return Reply(api.SignInOptions(sorted(names)), NO_STORE)
 
-    @app.route("/v1/sign-in/<issuer>/start", methods=["POST"])
+    @serve(app, api.start_sign_in)
     @describe(
         "Keys",
         balancing="once",
         path=ISSUER_NAME,
         needs="identity",
-        body=_SignInStart,
-        responses={200: _SignInRedirect},
         errors=_ERRORS,
         unaudited=READ_ONLY,
     )
-    async def start_sign_in(self, request: Request, issuer: str) -> HttpResponse:
-        """Get the address of an issuer's login page."""
-        params = await read_json(request, _SignInStart)
+    async def start_sign_in(
+        self, request: Request, issuer: str, body: api.SignInStart
+    ) -> Reply[api.SignInRedirect]:
         settings = self._find_issuer(request, issuer)
         endpoint = (await self.identity.cache_of(settings).discover()).authorization_endpoint or ""
         self.identity.client.check_url(endpoint)
@@ -135,7 +87,7 @@ class SignInApi:
         parameters = {
             "response_type": "code",
             "client_id": settings.client_id,
-            "redirect_uri": params.redirect_uri,
+            "redirect_uri": body.redirect_uri,
             "scope": " ".join(dict.fromkeys(("openid", *settings.scopes))),
             "state": state,
             "nonce": _derive_nonce(verifier),
@@ -143,31 +95,28 @@ class SignInApi:
             "code_challenge_method": "S256",
         }
         url = endpoint + ("&" if "?" in endpoint else "?") + urlencode(parameters, quote_via=quote)
-        return json_response(_SignInRedirect(url, state, verifier), headers=[_NO_STORE])
+        return Reply(api.SignInRedirect(url, state, verifier), NO_STORE)
 
-    @app.route("/v1/sign-in/<issuer>/finish", methods=["POST"])
+    @serve(app, api.finish_sign_in, json_up_to(BODY_BYTES_MAX), first=_audit_as_change)
     @describe(
         "Keys",
         balancing="once",
         path=ISSUER_NAME,
         needs="identity",
-        body=_SignInCode,
-        responses={200: _SignInSessions},
         errors=(*_ERRORS, bad_token("The issuer's ID token failed a check.")),
         unmanaged="It needs a code from the issuer, and changes no permission.",
     )
-    async def finish_sign_in(self, request: Request, issuer: str) -> HttpResponse:
-        """Exchange an authorization code for temporary credentials."""
-        request.audit_note = AuditNote(is_change=True)
-        params = await read_json(request, _SignInCode, BODY_BYTES_MAX)
+    async def finish_sign_in(
+        self, request: Request, issuer: str, body: api.SignInCode
+    ) -> Reply[api.SignInSessions]:
         settings = self._find_issuer(request, issuer)
-        if params.iss not in (None, settings.url):
-            raise bad_token(f"The response came from another issuer, {quote_value(params.iss)}.")
+        if body.iss not in (None, settings.url):
+            raise bad_token(f"The response came from another issuer, {quote_value(body.iss)}.")
         if self._exchanges[issuer] >= EXCHANGES_MAX:
             raise IssuerFailed("Too many logins are waiting for the issuer. Try again later.")
         self._exchanges[issuer] += 1
         try:
-            claims = await self._fetch_claims(settings, params)
+            claims = await self._fetch_claims(settings, body)
         finally:
             self._exchanges -= Counter([issuer])
         access_of(request).attribute_to(claims.to_person(issuer))
@@ -175,7 +124,7 @@ class SignInApi:
         if not logins:
             raise AccessDenied("access_denied", self.identity.explain_mismatch(settings, claims))
         sessions = await self._issue_sessions(request, logins.values())
-        return json_response(_SignInSessions(sessions), headers=[_NO_STORE])
+        return Reply(api.SignInSessions(sessions), NO_STORE)
 
     def _find_issuer(self, request: Request, name: str) -> Issuer:
         """Return an issuer, after checking that this node can issue credentials to the client."""
@@ -188,7 +137,7 @@ class SignInApi:
             raise AccessDenied("not_private", "Single sign-on needs TLS. Use https.")
         return issuer
 
-    async def _fetch_claims(self, issuer: Issuer, params: _SignInCode) -> KnownClaims:
+    async def _fetch_claims(self, issuer: Issuer, params: api.SignInCode) -> KnownClaims:
         """Redeem the code, and return the user's verified claims."""
         client = self.identity.client
         cache = self.identity.cache_of(issuer)
@@ -214,7 +163,7 @@ class SignInApi:
 
     async def _issue_sessions(
         self, request: Request, logins: Iterable[VerifiedLogin]
-    ) -> list[_SignInSession]:
+    ) -> list[api.SignInSession]:
         """Skip keys that are expired or disabled, and raise `AccessDenied` if none remains."""
         assert self.gate is not None
         credentials = self.gate.credentials
@@ -230,7 +179,7 @@ class SignInApi:
             # For the audit log.
             request.access = EnforcedRequestAccess(self.gate.state, client, request)
             name = credentials.keys.table.keys[login.key_id].name if login.key_id else "admin"
-            sessions.append(_SignInSession(login.key_id, name, issued_credentials.bearer))
+            sessions.append(api.SignInSession(login.key_id, name, issued_credentials.bearer))
         if not sessions:
             raise refusals[0]
         return sorted(sessions, key=lambda session: session.name)

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 
 import attrs
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.errors import AccessDenied, BadRequest, DynamoError, UnsupportedFeature
 from dynamo.features.access.credentials import NOBODY, Principal
 from dynamo.features.access.enforced_access import EnforcedRequestAccess

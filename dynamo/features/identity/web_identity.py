@@ -5,7 +5,8 @@ from collections.abc import Mapping
 import attrs
 from twisted.internet.defer import Deferred, gatherResults
 
-from dynamo.bounds import BoundedMap
+from dynamo.api.issuers import DURATION_S_MAX
+from dynamo.common.bounds import BoundedMap
 from dynamo.errors import AccessDenied
 from dynamo.features.access.credentials import Credentials
 from dynamo.features.access.permissions import RequestAccess
@@ -26,7 +27,6 @@ from dynamo.features.identity.rules.identity_token import (
     quote_value,
 )
 from dynamo.features.identity.rules.login_facts import LoginFacts
-from dynamo.features.identity.rules.sts_requests import DURATION_S_MAX
 from dynamo.features.identity.rules.trust import (
     RELAXING_ADVICE,
     Issuer,

@@ -18,11 +18,11 @@ import msgspec
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IDelayedCall
 
+from dynamo.api.model import Liveness
 from dynamo.errors import Corrupt, DynamoError
 from dynamo.features.key_usage.messages import KeyUseRead, KeyUseReply
 from dynamo.features.key_usage.rules import CLOCK_TOLERANCE_MS, HOUR_MS, NO_HOUR, KeyUseRecord
 from dynamo.kernel.assembly.kernel import Kernel
-from dynamo.kernel.interfaces import Liveness
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX
 from dynamo.kernel.storage.facts import read_optional_fact, write_fact

@@ -1,10 +1,10 @@
 """A member's record of the keys in use, and what the records of all members prove."""
 
 from collections.abc import Collection
-from typing import Literal
 
 import msgspec
 
+from dynamo.api.keys import UseStatus
 from dynamo.kernel.model.bucket import Bucket
 
 HOUR_MS = 3_600_000
@@ -15,8 +15,6 @@ CLOCK_TOLERANCE_MS = 5_000
 
 NO_HOUR = 0
 """In place of an hour, marks a key that may have been used before the record began."""
-
-Status = Literal["used", "never", "not_since", "unknown"]
 
 
 class KeyUseRecord(msgspec.Struct, array_like=True):
@@ -35,7 +33,7 @@ class KeyUseRecord(msgspec.Struct, array_like=True):
 class LastUse(msgspec.Struct, frozen=True):
     """What is proven about the last use of a key."""
 
-    status: Status
+    status: UseStatus
     hour_ms: int | None
     """The start of the hour of the latest recorded use."""
 

@@ -1,32 +1,18 @@
 """Collects the members' records of the keys in use, and describes the last use of each key."""
 
 import attrs
-import msgspec
 
+from dynamo.api.fields import SilentNode
+from dynamo.api.keys import LastUseJson
 from dynamo.features.key_usage.messages import KeyUseRead
-from dynamo.features.key_usage.rules import CLOCK_TOLERANCE_MS, KeyUseRecord, Status, find_last_use
+from dynamo.features.key_usage.rules import CLOCK_TOLERANCE_MS, KeyUseRecord, find_last_use
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket
-from dynamo.ops.cluster.survey import SilentNode, query_all_members
-from dynamo.rest.parameters import Timestamp
+from dynamo.ops.cluster.survey import query_all_members
 from dynamo.text.timestamps import timestamp
 
 REPLY_TIMEOUT_S = 2.0
 """Short, because commands list the keys to find the one that they revoke."""
-
-
-class LastUseJson(msgspec.Struct):
-    """When a key, or a session derived from it, last authenticated a request."""
-
-    status: Status
-    """`used` if `hour` has the last use. `not_since` if the records before `unused_since` are
-    incomplete. `unknown` if a node's record is missing."""
-
-    hour: Timestamp | None
-    """The start of the hour of the latest recorded use. Null does not mean never."""
-
-    unused_since: Timestamp | None
-    """The time from which the key has certainly not been used, if there is one."""
 
 
 @attrs.frozen

@@ -7,14 +7,9 @@ from itertools import count
 from typing import Any, Literal
 from xml.etree import ElementTree
 
-from dynamo.features.lifecycle.rules import (
-    DAY_MS,
-    DAYS_MAX,
-    NONCURRENT_KEPT_MAX,
-    RULES_MAX,
-    Filter,
-    LifecycleRule,
-)
+from dynamo.api.limits import KEY_BYTES_MAX
+from dynamo.api.settings import DAYS_MAX, NONCURRENT_KEPT_MAX
+from dynamo.features.lifecycle.rules import DAY_MS, RULES_MAX, Filter, LifecycleRule
 from dynamo.features.s3.errors import (
     invalid_argument,
     invalid_request,
@@ -23,7 +18,6 @@ from dynamo.features.s3.errors import (
 )
 from dynamo.features.s3.validation.documents import strip_unknown_elements
 from dynamo.features.s3.xml import child_text, element, read_date
-from dynamo.kernel.model.names import KEY_BYTES_MAX
 from dynamo.text.timestamps import timestamp
 
 ID_MAX = 255

@@ -6,16 +6,21 @@ Rules that `expiry` and `old_versions` cannot express are preserved and listed a
 import re
 from collections.abc import Sequence
 from itertools import count
-from typing import Annotated, Any
+from typing import Any
 
 import msgspec
-from msgspec import UNSET, Meta, UnsetType
+from msgspec import UNSET, UnsetType
 
+from dynamo.api.settings import (
+    Expiry,
+    ExpiryRule,
+    KeptVersions,
+    NewExpiry,
+    NewOldVersions,
+)
 from dynamo.errors import BadRequest
 from dynamo.features.lifecycle.rules import (
-    DAYS_MAX,
     LIFECYCLE,
-    NONCURRENT_KEPT_MAX,
     RULES_MAX,
     Filter,
     LifecycleRule,
@@ -23,45 +28,8 @@ from dynamo.features.lifecycle.rules import (
     encode_rules,
 )
 from dynamo.kernel.model.bucket import BucketProperties
-from dynamo.kernel.model.names import KEY_BYTES_MAX
-from dynamo.text.values import DAYS
 
 _XML_TEXT = re.compile(r"[^\x00-\x08\x0b\x0c\x0e-\x1f]*")
-
-_Days = Annotated[int, Meta(ge=1, le=DAYS_MAX), DAYS]
-
-
-class OldVersions(msgspec.Struct, forbid_unknown_fields=True):
-    days: _Days
-    """Days for which a version is retained after it becomes noncurrent."""
-
-    kept: Annotated[int, Meta(ge=1, le=NONCURRENT_KEPT_MAX)] | None = None
-    """Noncurrent versions of each file that are retained regardless of age."""
-
-
-class _Expiry(msgspec.Struct, forbid_unknown_fields=True):
-    days: _Days
-    prefix: Annotated[str, Meta(max_length=KEY_BYTES_MAX)] = ""
-
-
-class ExpiryRule(msgspec.Struct):
-    days: int
-    prefix: str
-
-
-class KeptVersions(msgspec.Struct):
-    days: int | None
-    kept: int | None
-
-
-_OLD_VERSIONS_HELP = (
-    'a rule like {"days": 30}, with at least 1 day '
-    f'and optionally "kept" from 1 to {NONCURRENT_KEPT_MAX}'
-)
-_EXPIRY_HELP = 'a list like [{"prefix": "logs/", "days": 30}], with at least 1 day'
-
-NewOldVersions = Annotated[OldVersions, Meta(description=_OLD_VERSIONS_HELP)]
-NewExpiry = Annotated[list[_Expiry], Meta(description=_EXPIRY_HELP)]
 
 
 def describe_rules(
@@ -144,8 +112,8 @@ def _is_simple_expiry_rule(rule: LifecycleRule) -> bool:
     return rule.days is not None and _has_only_actions(rule, "days")
 
 
-def _expiry_of(rule: LifecycleRule) -> _Expiry:
-    return _Expiry(rule.days or 0, rule.filter.prefix or "")
+def _expiry_of(rule: LifecycleRule) -> Expiry:
+    return Expiry(rule.days or 0, rule.filter.prefix or "")
 
 
 def _find_noncurrent_rule(rules: Sequence[LifecycleRule]) -> LifecycleRule | None:

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import attrs
 
-from dynamo.bounds import backoff
+from dynamo.common.bounds import backoff
 from dynamo.errors import DynamoError, NoSuchBucket
 from dynamo.features.audit.recorder import AuditLog
 from dynamo.features.lifecycle.cursors import ScanCursor, read_cursors, rules_digest, write_cursor

@@ -3,8 +3,8 @@
 from itertools import islice, permutations
 
 import attrs
-import msgspec
 
+from dynamo.api.merging import MergePreview
 from dynamo.errors import CallersFault, DynamoError, NotReady, OperationRefused
 from dynamo.features.merge_conflicts.effects import list_effects
 from dynamo.kernel.membership.membership import Membership
@@ -22,34 +22,6 @@ class NoCollision(CallersFault):
 
     code = "no_collision"
     http_status = 404
-
-
-class MergePreview(msgspec.Struct):
-    """Two stores that collide, and what their merge changes."""
-
-    address: str
-    """The cluster address of a node of the other store."""
-
-    hosts: list[str]
-    other_hosts: list[str]
-    collisions: str
-
-    kept_hosts: list[str] = []
-    """The store whose settings and credentials stay. Empty without `keep`."""
-
-    effects: list[str] = []
-    """A sentence for each change, up to 1,000."""
-
-    omitted_effects: int = 0
-
-    stores: list[str] = []
-    """The nodes, age, files and buckets of each store."""
-
-    obstacle: str = ""
-    """Why the two cannot merge even with consent, or ""."""
-
-    choices: list[str] = []
-    """The values of `keep` that select the store of `hosts`, and that of `other_hosts`."""
 
 
 @attrs.frozen

@@ -2,10 +2,13 @@
 
 from collections.abc import Sequence
 from shlex import quote
-from typing import Literal, get_args
+from typing import get_args
 
 import msgspec
 
+from dynamo.api.merging import Choice
+from dynamo.api.model import SettingDifference, SettingValue
+from dynamo.api.problems import Remedy
 from dynamo.features.access.rules.bucket_rules import POLICY
 from dynamo.features.access.rules.entries import Right, parse_grant_entry_name
 from dynamo.features.access.rules.grant_review import is_raw_prefix
@@ -17,17 +20,14 @@ from dynamo.kernel.model.formats.settings import CONFLICT, label_of
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
 from dynamo.kernel.model.merging.merge_conflicts import (
     GRANTS,
-    SettingDifference,
     encode_settled,
     list_open_differences,
     read_conflict,
 )
-from dynamo.kernel.model.merging.merged_settings import LEAST_VALUES, Settings, Value
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.kernel.model.merging.merged_settings import LEAST_VALUES, Settings
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.text.phrases import format_names
 from dynamo.text.timestamps import timestamp
-
-Choice = Literal["older", "younger", "current"]
 
 _QUOTED = ("n", "r", "w", "conflicts", "quorum", "public", "max_bytes", VERSIONING, LOCK)
 """The settings whose values are short, and name no key or file."""
@@ -37,7 +37,7 @@ def choose_settings(properties: BucketProperties, choice: Choice, now_ms: int) -
     """Return the changes that end a bucket's conflict."""
     if (conflict := read_conflict(properties)) is None:
         return {}
-    changes: dict[str, Value] = {CONFLICT: encode_settled(conflict)}
+    changes: dict[str, SettingValue] = {CONFLICT: encode_settled(conflict)}
     for difference in list_open_differences(properties):
         name = difference.setting
         value = getattr(difference, choice)
@@ -50,7 +50,7 @@ def choose_settings(properties: BucketProperties, choice: Choice, now_ms: int) -
     return changes
 
 
-def decode_grants(bucket: Bucket, value: Value) -> list[Right]:
+def decode_grants(bucket: Bucket, value: SettingValue) -> list[Right]:
     """Return the grants in a value of the difference `GRANTS`."""
     prefix = permissions_prefix(bucket.bucket_id)
     grants = msgspec.json.decode(str(value or "[]"), type=list[str])
@@ -136,7 +136,7 @@ def _is_minor(difference: SettingDifference) -> bool:
 def _describe_difference(difference: SettingDifference) -> str:
     name = difference.setting
     values = (difference.older, difference.younger, difference.current)
-    labels: dict[Value, str] = {}
+    labels: dict[SettingValue, str] = {}
     if name not in _QUOTED:
         labels[difference.current] = "combined"
         labels[difference.younger] = "set differently" if difference.older else "set"

@@ -6,11 +6,11 @@ from itertools import islice, takewhile
 
 import attrs
 
+from dynamo.api.merging import Choice
 from dynamo.errors import CallersFault, Corrupt, NoSuchBucket
 from dynamo.features.access.keys import AccessKeyManager, NoSuchKey
 from dynamo.features.access.rules.entries import parse_grant_entry_name
 from dynamo.features.merge_conflicts.rules import (
-    Choice,
     choose_settings,
     decode_grants,
     describe_conflict,

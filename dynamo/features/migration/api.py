@@ -10,21 +10,21 @@ from dynamo.features.encryption.service import Encryption
 from dynamo.features.migration.buckets import NOT_EMPTY, BucketMigrations
 from dynamo.features.migration.files import CopyWriter
 from dynamo.features.migration.keys import compare_key
-from dynamo.features.migration.rules import protocol
+from dynamo.features.migration.rules import protocol, routes
 from dynamo.features.record_transfer.routes import (
     check_name,
     describe_binary_response,
     describe_binary_route,
     encode_response,
-    read_params,
+    serve_binary,
 )
-from dynamo.http.errors import HttpResponse
+from dynamo.features.record_transfer.rules.protocol import RecordOutcome
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import FILE_WRITE, READ_ONLY, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.names import check_bucket, check_key
 from dynamo.rest.bucket_editor import BucketEditor
-from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.rest.serving import serve
 
 _RESPONSES = describe_binary_response("migrate")
 _describe_route = partial(describe_binary_route, "migrate", MigrationRunEnded)
@@ -40,99 +40,85 @@ class MigrationApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/migrations/buckets", methods=["GET"])
+    @serve(app, routes.list_migrations, encode=encode_response)
     @describe("Backups", balancing="repeat", responses=_RESPONSES)
-    async def list_migrations(self, request: Request) -> HttpResponse:
-        """List the buckets with the state of their migration."""
-        read_query(request, NO_PARAMETERS)
-        return encode_response(await self.migrations.list_buckets())
+    async def list_migrations(self, request: Request) -> list[protocol.TargetBucket]:
+        return await self.migrations.list_buckets()
 
-    @app.route("/v1/migrations/begin", methods=["POST"])
+    @serve_binary(app, routes.begin_migration_run)
     @_describe_route(
         BucketExists,
         OperationRefused("bucket_not_empty", NOT_EMPTY),
         OperationRefused("other_source", "The migration began from another source."),
     )
-    async def begin_migration_run(self, request: Request) -> HttpResponse:
-        """Begin a run of a bucket's migration, which makes the bucket read-only for clients."""
-        params = await read_params(request, protocol.RunToBegin)
-        if params.is_dry_run:
+    async def begin_migration_run(
+        self, request: Request, body: protocol.RunToBegin
+    ) -> protocol.BegunRun:
+        if body.is_dry_run:
             request.audit_note = AuditNote(is_dry_run=True)
-            return encode_response(await self.migrations.begin_run(params))
-        with self._make_editor(request, params.bucket).report_recovery():
-            return encode_response(await self.migrations.begin_run(params))
+            return await self.migrations.begin_run(body)
+        with self._make_editor(request, body.bucket).report_recovery():
+            return await self.migrations.begin_run(body)
 
-    @app.route("/v1/migrations/files", methods=["POST"])
+    @serve_binary(app, routes.store_migrated_versions)
     @_describe_route(unaudited=FILE_WRITE)
-    async def store_migrated_versions(self, request: Request) -> HttpResponse:
-        """Store versions with the dates and ETags that they have in the source."""
-        params = await read_params(request, protocol.VersionsToStore)
-        for version in params.versions:
+    async def store_migrated_versions(
+        self, request: Request, body: protocol.VersionsToStore
+    ) -> list[RecordOutcome]:
+        for version in body.versions:
             check_name(version.key, version.version_id)
-        writer = await self._open_writer(params)
-        return encode_response(await writer.store(params.versions, request.body))
+        writer = await self._open_writer(body)
+        return await writer.store(body.versions, request.body)
 
-    @app.route("/v1/migrations/changes", methods=["POST"])
+    @serve_binary(app, routes.change_migrated_versions)
     @_describe_route(unaudited=FILE_WRITE)
-    async def change_migrated_versions(self, request: Request) -> HttpResponse:
-        """Change the tags and locks of copied versions, or remove them."""
-        params = await read_params(request, protocol.VersionsToChange)
-        for version in params.versions:
+    async def change_migrated_versions(
+        self, request: Request, body: protocol.VersionsToChange
+    ) -> list[RecordOutcome]:
+        for version in body.versions:
             check_name(version.key, version.version_id)
-        writer = await self._open_writer(params)
-        return encode_response(await writer.change(params.versions))
+        writer = await self._open_writer(body)
+        return await writer.change(body.versions)
 
-    @app.route("/v1/migrations/uploads", methods=["POST"])
+    @serve_binary(app, routes.begin_migration_upload)
     @_describe_route(unaudited=FILE_WRITE)
-    async def begin_migration_upload(self, request: Request) -> HttpResponse:
-        """Begin the upload of a large file in segments."""
-        params = await read_params(request, protocol.UploadToBegin)
-        uploads = (await self._open_writer(params)).uploads_of(check_key(params.key))
-        return encode_response(await uploads.begin(is_encrypted=params.is_encrypted))
+    async def begin_migration_upload(self, request: Request, body: protocol.UploadToBegin) -> str:
+        uploads = (await self._open_writer(body)).uploads_of(check_key(body.key))
+        return await uploads.begin(is_encrypted=body.is_encrypted)
 
-    @app.route("/v1/migrations/segments", methods=["POST"])
+    @serve_binary(app, routes.store_migration_segment)
     @_describe_route(unaudited=FILE_WRITE)
-    async def store_migration_segment(self, request: Request) -> HttpResponse:
-        """Store a segment of a large file."""
-        params = await read_params(request, protocol.SegmentToStore)
-        uploads = (await self._open_writer(params)).uploads_of(check_key(params.key))
-        await uploads.store_segment(params, request.body)
-        return encode_response(None)
+    async def store_migration_segment(
+        self, request: Request, body: protocol.SegmentToStore
+    ) -> None:
+        uploads = (await self._open_writer(body)).uploads_of(check_key(body.key))
+        await uploads.store_segment(body, request.body)
 
-    @app.route("/v1/migrations/abort", methods=["POST"])
+    @serve_binary(app, routes.abort_migration_upload)
     @_describe_route(unaudited=FILE_WRITE)
-    async def abort_migration_upload(self, request: Request) -> HttpResponse:
-        """Remove the segments of a large file that has failed."""
-        params = await read_params(request, protocol.UploadToRemove)
-        uploads = (await self._open_writer(params)).uploads_of(check_key(params.key))
-        await uploads.remove(params.upload_id)
-        return encode_response(None)
+    async def abort_migration_upload(self, request: Request, body: protocol.UploadToRemove) -> None:
+        uploads = (await self._open_writer(body)).uploads_of(check_key(body.key))
+        await uploads.remove(body.upload_id)
 
-    @app.route("/v1/migrations/keys", methods=["POST"])
+    @serve_binary(app, routes.compare_migrated_key)
     @_describe_route(unaudited=READ_ONLY)
-    async def compare_migrated_key(self, request: Request) -> HttpResponse:
-        """Compare an access key of the source with the key of the same id."""
-        params = await read_params(request, protocol.KeyToCompare)
+    async def compare_migrated_key(
+        self, request: Request, body: protocol.KeyToCompare
+    ) -> protocol.KeyComparison:
         self.migrations.require_support()
-        return encode_response(await compare_key(self.keys, params))
+        return await compare_key(self.keys, body)
 
-    @app.route("/v1/migrations/finish", methods=["POST"])
+    @serve_binary(app, routes.finish_migration)
     @_describe_route(OperationRefused("settings_changed", "Another setting would stay behind."))
-    async def finish_migration(self, request: Request) -> HttpResponse:
-        """End a bucket's migration for good, apply the postponed settings, and allow writes."""
-        params = await read_params(request, protocol.RunToFinish)
-        with self._make_editor(request, params.bucket).report_recovery():
-            await self.migrations.finish(params)
-        return encode_response(None)
+    async def finish_migration(self, request: Request, body: protocol.RunToFinish) -> None:
+        with self._make_editor(request, body.bucket).report_recovery():
+            await self.migrations.finish(body)
 
-    @app.route("/v1/migrations/abandon", methods=["POST"])
+    @serve_binary(app, routes.abandon_migration)
     @_describe_route()
-    async def abandon_migration(self, request: Request) -> HttpResponse:
-        """End a bucket's migration without the postponed settings, and allow writes."""
-        params = await read_params(request, protocol.MigrationToAbandon)
-        with self._make_editor(request, params.bucket).report_recovery():
-            await self.migrations.abandon(params.bucket)
-        return encode_response(None)
+    async def abandon_migration(self, request: Request, body: protocol.MigrationToAbandon) -> None:
+        with self._make_editor(request, body.bucket).report_recovery():
+            await self.migrations.abandon(body.bucket)
 
     def _make_editor(self, request: Request, bucket: str) -> BucketEditor:
         return BucketEditor(self.migrations.coordinator, request, check_bucket(bucket))

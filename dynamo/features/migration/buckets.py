@@ -12,6 +12,7 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
+from dynamo.api.model import SettingValue
 from dynamo.errors import (
     BucketExists,
     MigrationRunEnded,
@@ -48,7 +49,7 @@ from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.bucket_limits import check_configuration_size
 from dynamo.kernel.model.formats.migration import MIGRATED_PREFIX, MIGRATION_RUN, MIGRATION_STATE
-from dynamo.kernel.model.merging.merged_settings import Settings, Value, write_settings
+from dynamo.kernel.model.merging.merged_settings import Settings, write_settings
 from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.wire.protocol import OLDEST
 from dynamo.text.bucket_kinds import S3_PROPERTIES
@@ -250,7 +251,7 @@ def _follow_source(
     state: MigrationState,
     settings: SourceSettings,
     is_finish: bool,
-) -> dict[str, Value]:
+) -> dict[str, SettingValue]:
     """Return the changes that make a bucket's settings follow the source's."""
     s3_changes = {n: value for n, value in S3_PROPERTIES.items() if getattr(properties, n) != value}
     properties = replace(properties, **s3_changes)

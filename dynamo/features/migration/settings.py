@@ -8,13 +8,14 @@ from xml.etree.ElementTree import Element, SubElement
 import attrs
 import msgspec
 
+from dynamo.api.model import SettingValue
+from dynamo.api.settings import PublicAccessBlock
 from dynamo.errors import CallersFault, UnsupportedFeature
 from dynamo.features.access.rules import cors
 from dynamo.features.access.rules.bucket_rules import (
     BLOCK,
     OWNERSHIP,
     POLICY,
-    PublicAccessBlock,
     parse_new_policy,
     rules_from_properties,
 )
@@ -41,7 +42,6 @@ from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.settings import label_of
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
-from dynamo.kernel.model.merging.merged_settings import Value
 from dynamo.kernel.model.names import decode_text
 from dynamo.rest.bucket_properties import overlay_documents
 from dynamo.text.xml_tree import parse_xml_tree
@@ -111,7 +111,7 @@ class SettingsConverter:
         properties: BucketProperties,
         copied: Mapping[str, str],
         is_finish: bool,
-    ) -> tuple[dict[str, Value], dict[str, str]]:
+    ) -> tuple[dict[str, SettingValue], dict[str, str]]:
         """Return the settings to write now, and the new value of `MigrationState.copied`."""
         self.losses = []
         self.warnings = []
@@ -124,9 +124,11 @@ class SettingsConverter:
         due_values = {n: value for n, value in values.items() if is_finish or n not in _POSTPONED}
         return choose_settings(properties, copied, due_values)[:2]
 
-    def _convert(self, settings: SourceSettings, properties: BucketProperties) -> dict[str, Value]:
+    def _convert(
+        self, settings: SourceSettings, properties: BucketProperties
+    ) -> dict[str, SettingValue]:
         """Return the stored form of each readable setting, or None if the source gives none."""
-        values = dict[str, Value]()
+        values = dict[str, SettingValue]()
         if "quota" not in settings.unread:
             values[QUOTA] = settings.quota_bytes or None
         for s3_name, name in _STORED_NAMES.items():

@@ -1,21 +1,19 @@
 """REST routes for mirrors. Replication lag is reported by `/v1/deliveries`."""
 
 from collections.abc import Callable
-from typing import Any, Literal
+from typing import Any
 
 import attrs
-import msgspec
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET
 from msgspec.structs import replace
 
+from dynamo.api import mirrors as api
 from dynamo.errors import AccessDenied, OperationRefused, SettingsFull
 from dynamo.features.access.permissions import access_of
 from dynamo.features.deliveries.interfaces import DeliveryFailed
-from dynamo.features.mirrors.mismatches import Difference
 from dynamo.features.mirrors.remotes_api import BODY_BYTES_MAX, REMOTE_FAILED
 from dynamo.features.mirrors.replicator import ask_for_mirrors
 from dynamo.features.mirrors.rules.configuration import (
-    Decision,
     MirrorRule,
     bad_mirror,
     check_target_bucket,
@@ -26,17 +24,17 @@ from dynamo.features.mirrors.rules.configuration import (
 from dynamo.features.mirrors.rules.last_copies import Deletes
 from dynamo.features.mirrors.s3_client.bucket_setup import describe_target_limitations
 from dynamo.features.mirrors.service import Mirrors
-from dynamo.features.mirrors.verify import Depth, verify_page
+from dynamo.features.mirrors.verify import verify_page
 from dynamo.features.versioning.rules.file_versions import versioning_of
-from dynamo.http.errors import HttpResponse, json_response
+from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.names import check_prefix, decode_bucket, decode_path
 from dynamo.rest.bucket_editor import BucketEditor
-from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.rest.json_body import json_up_to
+from dynamo.rest.serving import serve
 
 _ID_PARAMETER: ParameterTypes = {"mirror_id": documented(str, "The id of a mirror.")}
 _TARGET_HEADER: ParameterTypes = {
@@ -49,127 +47,15 @@ _TARGET_HEADER: ParameterTypes = {
 _NO_MIRROR = OperationRefused("no_such_mirror", "The bucket has no such mirror.")
 
 
-class _NewMirror(msgspec.Struct, forbid_unknown_fields=True):
-    """A mirror to create. If remote, bucket and prefix match an existing mirror, omitted fields are
-    unchanged."""
-
-    remote: str
-    bucket: str = ""
-    """The target bucket. Defaults to the name of the source bucket."""
-
-    prefix: str = ""
-    deletes: bool | Literal["markers"] | UnsetType = UNSET
-    """Whether to replicate deletes (default: true). "markers" replicates only delete markers."""
-
-
-class _Verification(msgspec.Struct, forbid_unknown_fields=True):
-    after: str = ""
-    """`next` from the previous page."""
-
-    repair: bool = False
-    """Update the target to match the source. This overwrites and deletes without confirmation."""
-
-    depth: Depth = "headers"
-    """"listing" compares only files whose listing entries differ. "content" compares every byte."""
-
-
-class _Resumption(msgspec.Struct, forbid_unknown_fields=True):
-    decision: Decision | None = None
-    """How to resolve the current conflicts: "fetch" imports the target's copies, "overwrite"
-    discards them, and null leaves them unresolved."""
-
-    verified: bool = False
-    """Clear the warning about omitted metadata, and that about deleted files which the target may
-    have sent back. A verification rules out only the first."""
-
-
-class _Mirror(msgspec.Struct):
-    """A mirror."""
-
-    bucket: str
-    id: str
-    remote: str
-    url: str | None
-    prefix: str
-
-    deletes: bool
-    """True if all deletes are copied."""
-
-    markers: bool
-    """True if delete markers are copied."""
-
-    enabled: bool
-    bytes_per_second: int | None
-
-    delivery: str
-    """The id of this mirror's entry in `/v1/deliveries`."""
-
-
-class _AddedMirror(_Mirror):
-    """The created or updated mirror."""
-
-    loses_versions: bool
-    """True if the source bucket is versioned and the target is not."""
-
-    limits: list[str]
-    """One sentence for each feature that the target cannot replicate."""
-
-
-class _Mirrors(msgspec.Struct):
-    """The mirrors that the client may see."""
-
-    mirrors: list[_Mirror]
-
-    partial: bool
-    """True if there are others, which the client may not see."""
-
-
-class _Difference(msgspec.Struct):
-    key: str
-    difference: Difference
-    mended: bool
-    reason: str | None
-
-    risk: Literal["lost", "foreign"] | None
-    """Set if the target may have the last copy: the source has lost it, or never had it."""
-
-    held: bool
-    """True if the mirror skips this file until an operator resolves the conflict."""
-
-    due: bool
-    """True if the mirror would repair this difference automatically."""
-
-    hidden: bool
-    """True if the target serves a retained version instead of the current one."""
-
-
-class _VerifiedPage(msgspec.Struct):
-    """One page of verification results."""
-
-    files: int
-    differences: list[_Difference]
-
-    kept: int
-    """Number of deleted files that the target retains because deletes are not replicated."""
-
-    unread: int
-    """Number of SSE-C versions, whose content cannot be compared."""
-
-    next: str | None
-    """The value to pass as `after` to get the next page, or null on the last page."""
-
-
 @attrs.define(eq=False, repr=False)
 class MirrorsApi:
     mirrors: Mirrors
 
     app = ApiRoutes()
 
-    @app.route("/v1/mirrors", methods=["GET"])
-    @describe("Mirrors", needs="any key", balancing="repeat", responses={200: _Mirrors})
-    async def list_mirrors(self, request: Request) -> HttpResponse:
-        """List the mirrors of the client's buckets. The admin and observers see all."""
-        read_query(request, NO_PARAMETERS)
+    @serve(app, api.list_mirrors)
+    @describe("Mirrors", needs="any key", balancing="repeat")
+    async def list_mirrors(self, request: Request) -> api.MirrorsJson:
         access = access_of(request)
         # An observer gets the addresses of targets only where `/v1/deliveries` is served.
         sees_all = access.is_observer and (access.kind != "key" or request.is_on_operator_port)
@@ -179,36 +65,34 @@ class MirrorsApi:
             for mirror in mirrors_of(bucket.properties)
         ]
         mirrors = [
-            _Mirror(**self._describe_mirror(bucket, mirror))
+            api.Mirror(**self._describe_mirror(bucket, mirror))
             for bucket, mirror in all_mirrors
             if sees_all or access.is_allowed("GetReplicationConfiguration", bucket.name)
         ]
-        return json_response(_Mirrors(mirrors, partial=len(mirrors) < len(all_mirrors)))
+        return api.MirrorsJson(mirrors, partial=len(mirrors) < len(all_mirrors))
 
-    @app.route("/v1/buckets/<bucket>/mirrors", methods=["POST"])
+    @serve(app, api.add_mirror, json_up_to(BODY_BYTES_MAX))
     @describe(
         "Mirrors",
         needs="PutReplicationConfiguration",
         balancing="once",
-        body=_NewMirror,
-        responses={200: _AddedMirror},
         errors=(REMOTE_FAILED, SettingsFull),
     )
-    async def add_mirror(self, request: Request, bucket: str) -> HttpResponse:
-        """Create or update a mirror, and rescan all files."""
-        params = await read_json(request, _NewMirror, BODY_BYTES_MAX)
+    async def add_mirror(
+        self, request: Request, bucket: str, body: api.NewMirror
+    ) -> api.AddedMirror:
         mirrors = self.mirrors
         source = await mirrors.coordinator.find_bucket(decode_bucket(bucket))
-        target_bucket = check_target_bucket(params.bucket or source.name)
-        remote_name = params.remote
-        remote = mirrors.remotes.all().get(params.remote)
+        target_bucket = check_target_bucket(body.bucket or source.name)
+        remote_name = body.remote
+        remote = mirrors.remotes.all().get(body.remote)
         if remote is None or not remote.is_allowed_for(source, target_bucket):
             raise bad_mirror(
                 f"There is no remote {remote_name!r} that this bucket may use. Specify an http:// "
                 "or https:// URL, or ask an operator to run `dynamo remote add`."
             )
-        route = (remote_name, target_bucket, check_prefix(params.prefix))
-        access_of(request).require("MirrorFiles", source.name, params.prefix)
+        route = (remote_name, target_bucket, check_prefix(body.prefix))
+        access_of(request).require("MirrorFiles", source.name, body.prefix)
         request.audit_note = AuditNote(target=f"{source.name} to {remote_name}", is_change=True)
         capabilities = await mirrors.probe_route(source, route, remote)
 
@@ -218,25 +102,25 @@ class MirrorsApi:
                     id=make_mirror_id(route),
                     remote=remote_name,
                     bucket=target_bucket,
-                    prefix=params.prefix,
+                    prefix=body.prefix,
                     site=capabilities.site,
                 )
             else:
                 # An existing mirror keeps its id, which an S3 replication rule may have set.
                 rule = replace(old_rule.with_rescan(now_ms), is_enabled=True)
-            return rule if params.deletes is UNSET else rule.with_deletes(_DELETES[params.deletes])
+            return rule if body.deletes is UNSET else rule.with_deletes(_DELETES[body.deletes])
 
         fields = await self._update_mirror(request, source, route, edit)
         loses_versions = bool(versioning_of(source.properties)) and not capabilities.has_versions
         limits = []
         if capabilities.greeting is None:
-            target = mirrors.open_bucket(remote, target_bucket, params.prefix)
+            target = mirrors.open_bucket(remote, target_bucket, body.prefix)
             limits = await describe_target_limitations(
                 target, source, has_versions=capabilities.has_versions
             )
-        return json_response(_AddedMirror(**fields, loses_versions=loses_versions, limits=limits))
+        return api.AddedMirror(**fields, loses_versions=loses_versions, limits=limits)
 
-    @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>", methods=["DELETE"])
+    @serve(app, api.remove_mirror)
     @describe(
         "Mirrors",
         needs="PutReplicationConfiguration",
@@ -246,8 +130,6 @@ class MirrorsApi:
         errors=(_NO_MIRROR,),
     )
     async def remove_mirror(self, request: Request, bucket: str, mirror_id: str) -> HttpResponse:
-        """Remove a mirror. Files on the target are kept."""
-        read_query(request, NO_PARAMETERS)
         source, removed_mirror = await self._find_mirror(bucket, mirror_id)
         coordinator = self.mirrors.coordinator
         remotes = self.mirrors.remotes
@@ -273,20 +155,18 @@ class MirrorsApi:
         header = (b"X-Dynamo-Target-Has-Mirrors", b"true" if has_mirrors else b"false")
         return HttpResponse(204, [] if has_mirrors is None else [header])
 
-    @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>/resume", methods=["POST"])
+    @serve(app, api.resume_mirror)
     @describe(
         "Mirrors",
         needs="PutReplicationConfiguration",
         balancing="once",
         path=_ID_PARAMETER,
-        body=_Resumption,
-        responses={200: _Mirror},
         errors=(_NO_MIRROR,),
     )
-    async def resume_mirror(self, request: Request, bucket: str, mirror_id: str) -> HttpResponse:
-        """Rescan all files of a mirror, and optionally resolve its conflicts."""
-        params = await read_json(request, _Resumption)
-        decision = params.decision
+    async def resume_mirror(
+        self, request: Request, bucket: str, mirror_id: str, body: api.Resumption
+    ) -> api.Mirror:
+        decision = body.decision
         source, mirror = await self._find_mirror(bucket, mirror_id)
         access_of(request).require("MirrorFiles", source.name, mirror.prefix)
         if decision == "fetch":
@@ -309,37 +189,31 @@ class MirrorsApi:
                     "no_such_mirror", "The mirror was removed by a concurrent request."
                 )
             new_rule = old_rule.with_rescan(now_ms, decision)
-            return (
-                replace(new_rule, verified_ms=new_rule.resumed_ms) if params.verified else new_rule
-            )
+            return replace(new_rule, verified_ms=new_rule.resumed_ms) if body.verified else new_rule
 
-        return json_response(
-            _Mirror(**await self._update_mirror(request, source, mirror.route, edit))
-        )
+        return api.Mirror(**await self._update_mirror(request, source, mirror.route, edit))
 
-    @app.route("/v1/buckets/<bucket>/mirrors/<mirror_id>/verify", methods=["POST"])
+    @serve(app, api.verify_mirror, json_up_to(BODY_BYTES_MAX))
     @describe(
         "Mirrors",
         needs="PutReplicationConfiguration",
         balancing="once",
         path=_ID_PARAMETER,
-        body=_Verification,
-        responses={200: _VerifiedPage},
         errors=(_NO_MIRROR, REMOTE_FAILED),
     )
-    async def verify_mirror(self, request: Request, bucket: str, mirror_id: str) -> HttpResponse:
-        """Compare one page of files with the target, and optionally repair differences."""
-        params = await read_json(request, _Verification, BODY_BYTES_MAX)
-        request.audit_note = AuditNote(is_dry_run=not params.repair)
+    async def verify_mirror(
+        self, request: Request, bucket: str, mirror_id: str, body: api.Verification
+    ) -> api.VerifiedPage:
+        request.audit_note = AuditNote(is_dry_run=not body.repair)
         source, mirror = await self._find_mirror(bucket, mirror_id)
         access_of(request).require("MirrorFiles", source.name, mirror.prefix)
         try:
             replicator = self.mirrors.find_replicator(source, mirror)
-            page = await verify_page(replicator, params.after, params.depth, repairs=params.repair)
+            page = await verify_page(replicator, body.after, body.depth, repairs=body.repair)
         except DeliveryFailed as error:
             raise OperationRefused("remote_failed", str(error)) from None
         differences = [
-            _Difference(
+            api.DifferenceJson(
                 key=key,
                 difference=mismatch.difference,
                 mended=mismatch.is_repaired,
@@ -350,12 +224,10 @@ class MirrorsApi:
                 hidden=mismatch.is_hidden,
             )
             for key, mismatch in sorted(page.mismatches.items())
-            if mismatch.difference != "kept" or (mismatch.risk and params.depth == "listing")
+            if mismatch.difference != "kept" or (mismatch.risk and body.depth == "listing")
         ]
         retained_count = sum(mismatch.difference == "kept" for mismatch in page.mismatches.values())
-        return json_response(
-            _VerifiedPage(page.files, differences, retained_count, page.unread, page.next)
-        )
+        return api.VerifiedPage(page.files, differences, retained_count, page.unread, page.next)
 
     async def _find_mirror(self, bucket: str, mirror_id: str) -> tuple[Bucket, MirrorRule]:
         source = await self.mirrors.coordinator.find_bucket(decode_bucket(bucket))

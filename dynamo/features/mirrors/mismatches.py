@@ -1,7 +1,8 @@
 """Classifies the differences between a source file and its copy on the target."""
 
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
+from dynamo.api.mirrors import Difference
 from dynamo.errors import DynamoError
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.deliveries.rules.backlog import SMALL_BYTES
@@ -9,10 +10,6 @@ from dynamo.features.deliveries.rules.delete_order import Damage
 from dynamo.features.mirrors.rules.last_copies import Risk, Ruling, TargetCopy
 from dynamo.features.mirrors.s3_client.errors import StoreRefused
 from dynamo.kernel.model.formats.versions import NULL
-
-Difference = Literal["missing", "different", "partial", "extra", "kept", "newer", "failed"]
-"""`partial`: only metadata differs. `kept`: the target retains what the source has deleted or
-overwritten. `failed`: copying or comparing failed."""
 
 
 class Mismatch(NamedTuple):

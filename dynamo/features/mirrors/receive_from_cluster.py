@@ -6,6 +6,7 @@ from hashlib import blake2b
 import attrs
 from msgspec.structs import replace
 
+from dynamo.api.model import Author
 from dynamo.errors import DynamoError, NotReady, Unavailable
 from dynamo.features.access.permissions import RequestAccess, arguments_from_attributes
 from dynamo.features.access.rules.operation import ObjectPermissions
@@ -50,7 +51,7 @@ from dynamo.kernel.coordinator.requests import STRICT, ReadResult, Upload
 from dynamo.kernel.coordinator.version_import import VersionImport
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import join_documents
-from dynamo.kernel.model.formats.authors import MIRROR, Author, decode_author, encode_author
+from dynamo.kernel.model.formats.authors import MIRROR, decode_author, encode_author
 from dynamo.kernel.model.formats.merge_attributes import LOCKS
 from dynamo.kernel.model.formats.metadata import AUTHOR_META, KEY_META
 from dynamo.kernel.model.formats.versions import (

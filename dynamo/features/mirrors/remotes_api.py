@@ -1,13 +1,12 @@
 """Admin-only REST routes for remotes, the S3 endpoints that mirrors may replicate to."""
 
 import re
-from typing import Annotated
 
 import attrs
-import msgspec
-from msgspec import UNSET, Meta, UnsetType
+from msgspec import UNSET, UnsetType
 from msgspec.structs import replace
 
+from dynamo.api import mirrors as api
 from dynamo.errors import NoSuchBucket, OperationRefused
 from dynamo.features.deliveries.rules.names import make_target_name
 from dynamo.features.mirrors.rules.configuration import (
@@ -18,22 +17,18 @@ from dynamo.features.mirrors.rules.configuration import (
 )
 from dynamo.features.mirrors.service import Mirrors
 from dynamo.http.certificates import read_authorities
-from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import ParameterTypes, ResponseSpec, describe, documented
+from dynamo.http.route_description import ParameterTypes, describe, documented
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.names import check_bucket, check_prefix
-from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.rest.json_body import json_up_to
+from dynamo.rest.serving import serve
 from dynamo.text.keys import StoreKey
 from dynamo.text.pem import read_certificates
 from dynamo.text.setting_changes import SettingChange
 from dynamo.text.urls import parse_url
-from dynamo.text.values import RATE
 
 BODY_BYTES_MAX = 32 * 1024
-RATE_MIN = 10_000
-"""Lowest bandwidth limit, in bytes per second. Slower requests would time out."""
 
 REMOTE_FAILED = OperationRefused(
     "remote_failed", "The remote store is unreachable or rejected the request."
@@ -42,99 +37,35 @@ REMOTE_FAILED = OperationRefused(
 _NAME_PARAMETER: ParameterTypes = {"name": documented(str, "The name of a remote.")}
 
 
-class _NewRemote(msgspec.Struct, forbid_unknown_fields=True):
-    """A remote S3 store. When updating a remote, omitted fields are unchanged."""
-
-    url: Annotated[str, Meta(max_length=1000)]
-    """The S3 endpoint URL, without a path."""
-
-    key_id: Annotated[str, Meta(max_length=255)] | UnsetType = UNSET
-    """The access key id, or "" for anonymous access."""
-
-    secret: str = ""
-    session_token: str = ""
-    """The session token, for temporary credentials."""
-
-    region: str | UnsetType = UNSET
-    """The signing region. Defaults to us-east-1."""
-
-    ca: str | UnsetType = UNSET
-    """CA certificates in PEM format, or "" for the system trust store."""
-
-    bytes_per_second: Annotated[int, RATE, Meta(ge=RATE_MIN, le=10**15)] | UnsetType | None = UNSET
-    """Bandwidth limit per mirror, or null for no limit."""
-
-    only_for: str | None = None
-    """Restricts the remote to one mirror, as `SOURCE_BUCKET/TARGET_BUCKET`. Access is tested
-    first."""
-
-    prefix: str = ""
-    """The key prefix used to test access."""
-
-
-class RemoteJson(msgspec.Struct):
-    """A remote, without its secret."""
-
-    name: str
-    url: str
-    region: str
-    key_id: str | None
-    bytes_per_second: int | None
-    only_for: str | None
-
-
-class _Remotes(msgspec.Struct):
-    """All remotes, by name."""
-
-    remotes: list[RemoteJson]
-
-
 @attrs.define(eq=False, repr=False)
 class RemotesApi:
     mirrors: Mirrors
 
     app = ApiRoutes()
 
-    @app.route("/v1/remotes", methods=["GET"])
-    @describe("Mirrors", balancing="repeat", responses={200: _Remotes})
-    def list_remotes(self, request: Request) -> HttpResponse:
-        """List the remotes that mirrors can replicate to."""
-        read_query(request, NO_PARAMETERS)
+    @serve(app, api.list_remotes)
+    @describe("Mirrors", balancing="repeat")
+    def list_remotes(self, request: Request) -> api.Remotes:
         remotes = self.mirrors.remotes.all()
-        return json_response(
-            _Remotes([_describe_remote(*named_remote) for named_remote in remotes.items()])
-        )
+        return api.Remotes([_describe_remote(*named_remote) for named_remote in remotes.items()])
 
-    @app.route("/v1/remotes/<name>", methods=["PUT"])
+    @serve(app, api.put_remote, json_up_to(BODY_BYTES_MAX))
     @describe(
-        "Mirrors",
-        balancing="once",
-        path=_NAME_PARAMETER,
-        body=_NewRemote,
-        responses={200: RemoteJson},
-        errors=(NoSuchBucket, REMOTE_FAILED),
+        "Mirrors", balancing="once", path=_NAME_PARAMETER, errors=(NoSuchBucket, REMOTE_FAILED)
     )
-    async def put_remote(self, request: Request, name: str) -> HttpResponse:
-        """Create or update a remote."""
-        params = await read_json(request, _NewRemote, BODY_BYTES_MAX)
-        return await self._store_remote(request, check_remote_name(name), params)
+    async def put_remote(self, request: Request, name: str, body: api.NewRemote) -> api.RemoteJson:
+        return await self._store_remote(request, check_remote_name(name), body)
 
-    @app.route("/v1/remotes", methods=["POST"])
-    @describe(
-        "Mirrors",
-        balancing="once",
-        body=_NewRemote,
-        responses={200: RemoteJson},
-        errors=(NoSuchBucket, REMOTE_FAILED),
-    )
-    async def post_remote(self, request: Request) -> HttpResponse:
-        """Create a remote with a name derived from `url` and `only_for`."""
-        params = await read_json(request, _NewRemote, BODY_BYTES_MAX)
+    @serve(app, api.post_remote, json_up_to(BODY_BYTES_MAX))
+    @describe("Mirrors", balancing="once", errors=(NoSuchBucket, REMOTE_FAILED))
+    async def post_remote(self, request: Request, body: api.NewRemote) -> api.RemoteJson:
         return await self._store_remote(
-            request, make_target_name(params.url, params.only_for or ""), params
+            request, make_target_name(body.url, body.only_for or ""), body
         )
 
-    async def _store_remote(self, request: Request, name: str, params: _NewRemote) -> HttpResponse:
+    async def _store_remote(
+        self, request: Request, name: str, params: api.NewRemote
+    ) -> api.RemoteJson:
         mirrors = self.mirrors
         existing_remote = mirrors.remotes.all().get(name)
         remote = await self._make_remote(params, existing_remote)
@@ -146,22 +77,14 @@ class RemotesApi:
             await mirrors.probe_route(source, route, remote)
         self._record_change(request, name, remote)
         await mirrors.remotes.store(name, remote)
-        return json_response(_describe_remote(name, remote))
+        return _describe_remote(name, remote)
 
-    @app.route("/v1/remotes/<name>", methods=["DELETE"])
-    @describe(
-        "Mirrors",
-        balancing="once",
-        path=_NAME_PARAMETER,
-        responses={204: ResponseSpec(description="The remote was removed.")},
-    )
-    async def delete_remote(self, request: Request, name: str) -> HttpResponse:
-        """Delete a remote and its credentials. Its mirrors stop, and replicated files are kept."""
-        read_query(request, NO_PARAMETERS)
+    @serve(app, api.delete_remote)
+    @describe("Mirrors", balancing="once", path=_NAME_PARAMETER)
+    async def delete_remote(self, request: Request, name: str) -> None:
         name = check_remote_name(name)
         self._record_change(request, name, None)
         await self.mirrors.remotes.remove(name)
-        return HttpResponse(204, [])
 
     def _record_change(self, request: Request, name: str, new: Remote | None) -> None:
         old_value, new_value = (
@@ -170,7 +93,7 @@ class RemotesApi:
         )
         request.record_change(SettingChange(f"remote {name}", old_value, new_value))
 
-    async def _make_remote(self, params: _NewRemote, existing_remote: Remote | None) -> Remote:
+    async def _make_remote(self, params: api.NewRemote, existing_remote: Remote | None) -> Remote:
         """Validate the request, and return a new remote or an updated copy of `existing_remote`."""
         try:
             url = parse_url(params.url)
@@ -223,8 +146,8 @@ def _value_or[T](value: T | UnsetType, default: T) -> T:
     return default if value is UNSET else value
 
 
-def _describe_remote(name: str, remote: Remote) -> RemoteJson:
-    return RemoteJson(
+def _describe_remote(name: str, remote: Remote) -> api.RemoteJson:
+    return api.RemoteJson(
         name=name,
         url=remote.url,
         region=remote.region,

@@ -7,6 +7,7 @@ import attrs
 import msgspec
 from twisted.internet.task import deferLater
 
+from dynamo.api.deliveries import DeliveryStatus
 from dynamo.errors import DynamoError
 from dynamo.features.deliveries.interfaces import (
     AuditStepResult,
@@ -15,7 +16,6 @@ from dynamo.features.deliveries.interfaces import (
     FilesFailed,
 )
 from dynamo.features.deliveries.rules.delete_order import MISSED, DeletePermits
-from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
 from dynamo.features.feed.rules.changes import Change
 from dynamo.features.mirrors.mismatches import Mismatch
 from dynamo.features.mirrors.paired_listing import PairedListingPage, read_paired_page

@@ -7,11 +7,12 @@ from typing import ClassVar
 import attrs
 import msgspec
 
-from dynamo.bounds import BoundedMap
+from dynamo.api.deliveries import DeliveryStatus, Kind
+from dynamo.common.bounds import BoundedMap
 from dynamo.errors import OperationRefused
 from dynamo.features.deliveries.http_client.client import HttpClientFactory
 from dynamo.features.deliveries.interfaces import DeliveryFailed
-from dynamo.features.deliveries.rules.deliveries import Delivery, DeliveryStatus, Kind
+from dynamo.features.deliveries.rules.deliveries import Delivery
 from dynamo.features.encryption.service import Encryption
 from dynamo.features.feed.rules.changes import EVERYTHING
 from dynamo.features.mirrors.remotes import RemoteRegistry

@@ -18,12 +18,12 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
+from dynamo.api.mirrors import Difference
 from dynamo.config.schema import KEEP_S
 from dynamo.errors import DynamoError, MissingChunks, NotReady
 from dynamo.features.deliveries.interfaces import ERROR_CHARS_MAX, DeliveryFailed
 from dynamo.features.encryption.service import Encryption, key_kind
 from dynamo.features.mirrors.mismatches import (
-    Difference,
     Mismatch,
     is_outage,
     mark_hidden,

@@ -10,12 +10,12 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import attrs
 
+from dynamo.api.mirrors import Difference
 from dynamo.errors import DynamoError, MissingChunks
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.mirrors.mismatches import (
-    Difference,
     Mismatch,
     is_outage,
     merge_mismatches,

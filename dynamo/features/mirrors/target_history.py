@@ -4,7 +4,7 @@ import re
 
 import attrs
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors.read_copies import copy_from_listing_entry
 from dynamo.features.mirrors.rules.last_copies import TargetCopy

@@ -5,10 +5,11 @@ file before the second deletes the old one. If the source cannot read a file, th
 nothing either.
 """
 
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 import attrs
 
+from dynamo.api.mirrors import Depth
 from dynamo.features.deliveries.rules.delete_order import DeletePermits
 from dynamo.features.mirrors.mismatches import Mismatch, merge_mismatches
 from dynamo.features.mirrors.paired_listing import PairedListingPage, read_paired_page
@@ -17,9 +18,6 @@ from dynamo.features.mirrors.replicator import Replicator
 from dynamo.features.mirrors.rules.last_copies import OverwriteGuard
 from dynamo.features.mirrors.source_bucket import SourceBucketReader, SyncTask
 from dynamo.kernel.model.names import check_prefix
-
-Depth = Literal["listing", "headers", "content"]
-"""Verification depth. Each level includes the previous ones."""
 
 _COPYING = "\0copying "
 """Marks the cursors of a repair's first pass. No key contains a NUL."""

@@ -9,6 +9,8 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
+from dynamo.common.atomic_file import sync_directory
+from dynamo.common.paths import exists, has_entries, is_dir, list_matching
 from dynamo.config.member_settings import member_directory
 from dynamo.features.multicore.directory_marker import OTHER_PARTS
 from dynamo.kernel.hosts import PROCESSES_MAX
@@ -18,8 +20,6 @@ from dynamo.kernel.storage.disk.quarantine import (
     QUARANTINE,
     UNCLAIMED,
 )
-from dynamo.runtime.atomic_file import sync_directory
-from dynamo.runtime.paths import exists, has_entries, is_dir, list_matching
 
 HANDED_OVER = "handed_over"
 """Marker file for a directory that is due for deletion. It is deleted last."""

@@ -9,6 +9,8 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from dynamo.common.atomic_file import replace_file
+from dynamo.common.paths import ABSENT_ERRORS
 from dynamo.config import Config
 from dynamo.config.member_settings import member_directory
 from dynamo.kernel.hosts import PROCESSES_MAX, host_of
@@ -16,9 +18,7 @@ from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.storage.bucket_table import BucketTable
-from dynamo.runtime.atomic_file import replace_file
 from dynamo.runtime.locks import Lock
-from dynamo.runtime.paths import ABSENT_ERRORS
 from dynamo.runtime.worker_threads import Executor
 
 OTHER_PARTS = "other_parts"

@@ -7,16 +7,12 @@ import attrs
 import msgspec
 from twisted.internet.defer import Deferred
 
+from dynamo.api.problems import Subject
+from dynamo.api.redundancy import FailureTolerance, Partitions
 from dynamo.features.multicore.processes import LocalProcesses
 from dynamo.kernel.hosts import process_index_of
 from dynamo.ops.problems.rules.cluster_rules import urgency_key
-from dynamo.ops.problems.rules.snapshot import (
-    FailureTolerance,
-    Partitions,
-    Problem,
-    Subject,
-    TimedProblem,
-)
+from dynamo.ops.problems.rules.snapshot import Problem, TimedProblem
 from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.ops.redundancy.known_losses import KnownLosses
 from dynamo.runtime.outcomes import gather_results

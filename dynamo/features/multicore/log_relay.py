@@ -11,7 +11,7 @@ from typing import Any
 import attrs
 from twisted.logger import LogLevel
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.ops.events.deduplication import strip_quantities
 
 REPEAT_WINDOW_S = 30.0

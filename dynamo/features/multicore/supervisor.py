@@ -17,7 +17,7 @@ from twisted.logger import LogLevel
 from twisted.python.failure import Failure
 
 from dynamo import log as logging
-from dynamo.bounds import backoff
+from dynamo.common.bounds import backoff
 from dynamo.config.first_start import Preparation
 from dynamo.features.multicore import directories, ports, supervisor_messages
 from dynamo.features.multicore.child import STALLED_HEARTBEATS, WorkerProcess

@@ -8,6 +8,7 @@ from typing import Literal, get_args
 
 import attrs
 
+from dynamo.api.locks import Mode
 from dynamo.features.object_lock.years import count_days, day_range
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.documents import text_of
@@ -16,7 +17,6 @@ from dynamo.kernel.model.formats.versions import LOCK, LOCK_WITHOUT_DEFAULT
 from dynamo.kernel.model.record import Version
 from dynamo.text.timestamps import timestamp
 
-Mode = Literal["GOVERNANCE", "COMPLIANCE"]
 MODES: tuple[Mode, ...] = get_args(Mode)
 
 EARLIER_CONFIG = "earlier-lock"

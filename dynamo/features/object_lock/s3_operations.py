@@ -6,11 +6,11 @@ from xml.etree import ElementTree
 
 import attrs
 
+from dynamo.api.locks import Mode
 from dynamo.features.object_lock.rules import (
     EARLIER_CONFIG,
     MODES,
     DefaultRetention,
-    Mode,
     Retention,
     default_retention,
     encode_lock_config,

@@ -8,7 +8,8 @@ from collections.abc import Collection, Iterator
 from functools import partial
 from math import inf
 
-from dynamo.bounds import backoff
+from dynamo.api.model import Liveness
+from dynamo.common.bounds import backoff
 from dynamo.errors import DynamoError
 from dynamo.features.audit.recorder import AuditLog
 from dynamo.features.erasure_coding.forecasts import CodeForecaster
@@ -22,7 +23,6 @@ from dynamo.features.rebuild.rules.downtime import STAGGER_S, DowntimeTracker, P
 from dynamo.features.rebuild.rules.reports import AUTHOR
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of, is_first
-from dynamo.kernel.interfaces import Liveness
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.ops.cluster.roster import list_absent_evicted, list_rejecting_hosts
 from dynamo.ops.problems.rules.snapshot import Problem

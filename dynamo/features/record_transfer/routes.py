@@ -1,7 +1,12 @@
 """Describes, decodes and answers the routes of `dynamo.features.record_transfer.rules.protocol`."""
 
+from collections.abc import Callable
+from typing import Any
+
 import msgspec
 
+from dynamo.api.fields import Binary
+from dynamo.api.route import Route
 from dynamo.errors import (
     BadRequest,
     DynamoError,
@@ -9,7 +14,7 @@ from dynamo.errors import (
     OperationRefused,
     TooLarge,
 )
-from dynamo.features.access.permissions import access_of
+from dynamo.features.access.permissions import permanent_key_to
 from dynamo.features.record_transfer.ingest import BodySection
 from dynamo.features.record_transfer.rules.protocol import (
     LENGTH_BYTES,
@@ -23,13 +28,15 @@ from dynamo.http.route_description import (
     RouteDescription,
     describe,
 )
+from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.names import check_key
-from dynamo.rest.object_response import Binary
-from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.rest.serving import Handler, serve
 
 BINARY_BODY = {MEDIA_TYPE: Binary}
 BINARY_HEADERS = [(b"Content-Type", MEDIA_TYPE.encode()), (b"Cache-Control", b"no-store")]
+
+require_permanent_key = permanent_key_to("back up or restore the cluster")
 
 
 def describe_binary_response(command: str) -> dict[int, ResponseSpec]:
@@ -50,10 +57,14 @@ def describe_binary_route(
     )
 
 
-async def read_params[T](request: Request, struct_type: type[T]) -> T:
+def serve_binary[**P, R](
+    app: ApiRoutes, route: Route[P, R]
+) -> Callable[[Handler[P, R]], Callable[..., Any]]:
+    return serve(app, route, _read_struct, first=require_permanent_key, encode=encode_response)
+
+
+async def _read_struct[T](request: Request, struct_type: type[T]) -> T:
     """Decode the length-prefixed struct at the start of a request body."""
-    access_of(request).require_permanent_key("back up or restore the cluster")
-    read_query(request, NO_PARAMETERS)
     size = int.from_bytes(await request.body.read(LENGTH_BYTES))
     if size > STRUCT_BYTES_MAX:
         raise TooLarge("request", STRUCT_BYTES_MAX)
@@ -71,5 +82,5 @@ def check_name(key: str, version_id: str) -> None:
         raise BadRequest("bad_body", f"{version_id[:60]!r} is not a valid version id.")
 
 
-def encode_response(payload: object) -> HttpResponse:
+def encode_response(payload: object, *_: object) -> HttpResponse:
     return HttpResponse(200, list(BINARY_HEADERS), msgspec.msgpack.encode(payload))

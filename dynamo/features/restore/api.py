@@ -3,73 +3,24 @@
 from math import inf
 
 import attrs
-import msgspec
 
+from dynamo.api import versions as api
 from dynamo.errors import BadRequest, NoSuchFile, NoSuchVersion
 from dynamo.features.access.permissions import access_of
 from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.restore.rules import VersionRetention
-from dynamo.features.restore.service import (
-    RestoredFile,
-    Restorer,
-    authorize_change,
-    require_versioning,
-)
-from dynamo.http.errors import HttpResponse, json_response
+from dynamo.features.restore.service import Restorer, authorize_change, require_versioning
 from dynamo.http.request import AuditNote, Request
 from dynamo.http.route_description import FILE_WRITE, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.formats.versions import is_version_id
 from dynamo.kernel.model.names import check_key, decode_bucket
-from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import Timestamp
+from dynamo.rest.serving import serve
 from dynamo.text.timestamps import read_timestamp_range, timestamp
 
 CLOCK_SKEW_MS = 5000
 """Tolerated client clock skew when `as_of` is in the future."""
-
-
-class _RestoreJson(msgspec.Struct, forbid_unknown_fields=True):
-    key: str | None = None
-    """The file to restore."""
-
-    prefix: str | None = None
-    """Restore all files with this prefix. An alternative to `key`."""
-
-    version: str | None = None
-    """The ID of the version of `key` to restore."""
-
-    as_of: str | None = None
-    """The point in time to restore to, such as `2026-12-24T18:00:00Z`. A whole second includes all
-    writes in that second. Without `as_of` and `version`, deleted files are restored."""
-
-    delete_newer: bool = False
-    """True to add delete markers to files that are known not to have existed at `as_of`."""
-
-    dry_run: bool = False
-    """True to report the changes without making them."""
-
-    start_after: str = ""
-    """The `next` value of the previous response."""
-
-
-class _RestoredJson(msgspec.Struct):
-    """One page of restore results."""
-
-    files: list[RestoredFile]
-    next: str | None
-    """The `start_after` for the next request, None after the last one."""
-
-    as_of: Timestamp | None
-    """The restore point, as parsed."""
-
-    whole_since: Timestamp | None
-    """Files deleted before this time may be missing from the version history. None unless `as_of`
-    is earlier."""
-
-    kept_days: int | None
-    """Days until a lifecycle rule may expire the versions that this restore made noncurrent."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -80,31 +31,26 @@ class RestoreApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/buckets/<bucket>/restore", methods=["POST"])
+    @serve(app, api.restore)
     @describe(
         "Versions",
         needs="any key",
         balancing="once",
-        body=_RestoreJson,
         needs_signed_body=True,
-        responses={200: _RestoredJson},
         errors=(NoSuchFile, NoSuchVersion, BadRequest("no_versioning", "Versioning is paused.")),
         unaudited=FILE_WRITE,
     )
-    async def restore(self, request: Request, bucket: str) -> HttpResponse:
-        """Restore deleted files or earlier versions.
-
-        A restore only adds versions, and is safe to repeat. A large prefix takes several requests.
-        """
+    async def restore(
+        self, request: Request, bucket: str, body: api.RestoreJson
+    ) -> api.RestoredJson:
         name = decode_bucket(bucket)
-        params = await read_json(request, _RestoreJson)
-        _check_params(params)
-        request.audit_note = AuditNote(bucket=name, key=params.key or "")
+        _check_params(body)
+        request.audit_note = AuditNote(bucket=name, key=body.key or "")
         now = self.coordinator.wall_ms() / 1000
-        moment = None if params.as_of is None else _parse_as_of(params.as_of, now)
+        moment = None if body.as_of is None else _parse_as_of(body.as_of, now)
         bucket_state = await self.coordinator.find_bucket(name)
-        key = params.key or params.prefix or ""
-        if params.version is None:
+        key = body.key or body.prefix or ""
+        if body.version is None:
             access_of(request).require("ListBucketVersions", name, key, None, Arguments(prefix=key))
         else:
             await authorize_change(access_of(request), "PutObject", name, key)
@@ -119,34 +65,34 @@ class RestoreApi:
             bucket=bucket_state,
             retention=retention,
             moment=moment,
-            deletes_newer=params.delete_newer,
-            is_dry_run=params.dry_run,
+            deletes_newer=body.delete_newer,
+            is_dry_run=body.dry_run,
         )
         next_key = None
-        if params.version is not None:
-            files = [await restorer.restore_version(key, params.version)]
-        elif params.key is not None:
+        if body.version is not None:
+            files = [await restorer.restore_version(key, body.version)]
+        elif body.key is not None:
             files = [await restorer.restore_file(key)]
         else:
-            files, next_key = await restorer.restore_folder(key, params.start_after)
-        is_folder = params.key is None
+            files, next_key = await restorer.restore_folder(key, body.start_after)
+        is_folder = body.key is None
         as_of_ms = restorer.as_of_ms
         complete_since_ms = int(
             retention.history_complete_since_ms(key, retention.now_ms, is_folder=is_folder)
         )
         may_have_gaps = is_folder and as_of_ms is not None and as_of_ms < complete_since_ms
         retention_days = retention.noncurrent_days(key, is_folder=is_folder)
-        content = _RestoredJson(
+        content = api.RestoredJson(
             files=files,
             next=next_key,
             as_of=None if as_of_ms is None else timestamp(as_of_ms),
             whole_since=timestamp(complete_since_ms) if may_have_gaps else None,
             kept_days=None if retention_days == inf else int(retention_days),
         )
-        return json_response(content)
+        return content
 
 
-def _check_params(params: _RestoreJson) -> None:
+def _check_params(params: api.RestoreJson) -> None:
     """Raise `BadRequest` for an invalid combination of restore options."""
     if (params.key is None) == (params.prefix is None):
         raise _bad_body_error(

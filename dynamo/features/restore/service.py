@@ -2,18 +2,19 @@
 
 from collections.abc import Iterator
 from contextlib import aclosing
-from typing import Literal
 
 import attrs
 import msgspec
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET
 
+from dynamo.api.copies import Remark
+from dynamo.api.versions import RestoredFile
 from dynamo.errors import BadRequest, DynamoError, NoSuchFile, NoSuchVersion, NotReady, StorageFault
 from dynamo.features.access.permissions import RequestAccess, access_of, object_permissions
 from dynamo.features.access.rules.bucket_rules import ACL
 from dynamo.features.access.rules.operation import Arguments
 from dynamo.features.encryption.service import key_kind, require_key_allowed
-from dynamo.features.file_operations.restored_metadata import Remark, RestoreMetadataBuilder
+from dynamo.features.file_operations.restored_metadata import RestoreMetadataBuilder
 from dynamo.features.lifecycle.rules import expiry_of
 from dynamo.features.restore.contents import (
     make_restore_upload,
@@ -34,7 +35,6 @@ from dynamo.kernel.model.formats.parts import PARTS_META
 from dynamo.kernel.model.formats.versions import is_delete_marker
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.record import Version
-from dynamo.rest.parameters import Timestamp
 from dynamo.runtime.outcomes import gather_results
 from dynamo.text.bucket_kinds import advise_versioning
 from dynamo.text.timestamps import timestamp
@@ -46,36 +46,12 @@ BYTES_MAX = 256 * 1024 * 1024
 
 CONCURRENCY = 8
 
-Outcome = Literal["restored", "deleted", "unchanged", "newer", "failed"]
 
 _GAP_DETAILS: dict[Finding, str] = {
     "not_kept": "The file existed at that time, but that version is no longer retained.",
     "maybe_not_kept": "No version from that time is retained. The file may not have existed then.",
 }
 _NO_CONTENT = "The file is deleted, and none of its versions is retained."
-
-
-class RestoredFile(msgspec.Struct):
-    """The outcome of a restore for one file."""
-
-    key: str
-    outcome: Outcome
-    """`newer` means that the file did not exist at the restore point, and was left unchanged."""
-
-    changed: Timestamp | UnsetType = UNSET
-    """When the file was last modified before the restore."""
-
-    source: str | UnsetType = msgspec.field(default=UNSET, name="from")
-    """The id of the version that is restored."""
-
-    id: str | UnsetType = UNSET
-    """The id of the new version."""
-
-    code: str | UnsetType = UNSET
-    """Why the file was not restored: `not_kept`, `maybe_not_kept`, or an error code."""
-
-    detail: str | UnsetType = UNSET
-    remarks: list[Remark] = []
 
 
 @attrs.define(eq=False, repr=False, kw_only=True)

@@ -1,7 +1,8 @@
 """Finds what limits a rollback of this member."""
 
+from dynamo.api.maintenance import RollbackObstacle
 from dynamo.config import Config
-from dynamo.features.rollback.messages import ObstaclesRead, ObstaclesReply, RollbackObstacle
+from dynamo.features.rollback.messages import ObstaclesRead, ObstaclesReply
 from dynamo.text.releases import OLDEST_RELEASE
 
 _UPGRADED = RollbackObstacle(

@@ -6,6 +6,7 @@ from functools import lru_cache
 
 import attrs
 
+from dynamo.api.limits import BUCKET_BYTES_MAX, KEY_BYTES_MAX
 from dynamo.errors import BadRequest
 from dynamo.features.access.credentials import PARAMETERS_MAX
 from dynamo.features.access.permissions import RequestAccess, access_of
@@ -17,13 +18,7 @@ from dynamo.http.query import CACHED_PARAMETERS_MAX, count_parameters, parse_que
 from dynamo.http.request import Request
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import is_version_id
-from dynamo.kernel.model.names import (
-    BUCKET_BYTES_MAX,
-    KEY_BYTES_MAX,
-    check_key,
-    decode_path,
-    decode_text,
-)
+from dynamo.kernel.model.names import check_key, decode_path, decode_text
 from dynamo.runtime.byte_source import ByteSource
 
 Headers = list[tuple[bytes, bytes]]

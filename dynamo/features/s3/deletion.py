@@ -9,6 +9,7 @@ from xml.etree import ElementTree
 
 import attrs
 
+from dynamo.api.files import LISTED_FILES_MAX
 from dynamo.errors import DynamoError, NoSuchFile, ResultReplaced
 from dynamo.features.access.request_values import normalize_etags
 from dynamo.features.access.rules.operation import Arguments
@@ -33,7 +34,7 @@ from dynamo.kernel.model.formats.versions import (
     is_delete_marker,
     is_version_id,
 )
-from dynamo.rest.deletion import LIST_BYTES_MAX, LISTED_FILES_MAX, delete_file, delete_listed_files
+from dynamo.rest.deletion import LIST_BYTES_MAX, delete_file, delete_listed_files
 
 operations = Operations()
 

@@ -5,10 +5,11 @@ from contextlib import suppress
 
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.api.problems import Remedy
 from dynamo.errors import DynamoError
 from dynamo.features.encryption.sealing_keys import SealingKeyring, describe_wrong_secret
 from dynamo.kernel.hosts import host_of
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.runtime.repeater import Repeater
 
 JOIN_POLL_S = 0.1

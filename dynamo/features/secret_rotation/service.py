@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 from twisted.internet.defer import maybeDeferred, succeed
 
+from dynamo.api.problems import Remedy
 from dynamo.config.secret_folder import new_secret
 from dynamo.errors import BucketExists, DynamoError, NotReady, OperationRefused, marking_rejections
 from dynamo.features.encryption.sealing_keys import SealingKeyring
@@ -36,7 +37,7 @@ from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.wire.secret_proof import PROOF_PREFIX
 from dynamo.log import make_logger
 from dynamo.ops.cluster.roster import describe_obstacle, list_absent_evicted, list_all_members
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.runtime.repeater import Repeater
 from dynamo.text.phrases import format_names
 

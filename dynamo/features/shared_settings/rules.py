@@ -5,7 +5,8 @@ from collections import Counter
 from collections.abc import Container, Iterator, Mapping
 from typing import Any
 
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.api.problems import Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.text.phrases import format_names
 
 IS_SET = "set"

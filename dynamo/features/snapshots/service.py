@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 import attrs
 
+from dynamo.api.problems import Remedy
 from dynamo.errors import NotReady
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.background.snapshot_hold import HOLD_ENTRY, decode_hold, encode_hold
@@ -12,7 +13,7 @@ from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.wire.peer_messages import BucketMerge, BucketRead
 from dynamo.ops.cluster.roster import require_upgraded
 from dynamo.ops.health.messages import HealthRead
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.text.phrases import format_names, format_seconds
 
 CONFIRM_TIMEOUT_S = 4.0

@@ -9,6 +9,7 @@ import attrs
 import msgspec
 from twisted.internet.defer import Deferred
 
+from dynamo.api.model import DiskSpace
 from dynamo.features.space_usage.bucket_scans import RECORD_BYTES, BucketScanner
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import host_of
@@ -16,7 +17,6 @@ from dynamo.kernel.model.formats.versions import has_versions
 from dynamo.kernel.storage.disk.disk import PREALLOCATED_BYTES
 from dynamo.kernel.storage.records import set_aside
 from dynamo.kernel.storage.records.bucket_sizes import BucketSize
-from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.problems.rules.snapshot import SpaceHolder, SpaceUsage
 from dynamo.ops.processes import HostProcesses
 

@@ -2,42 +2,8 @@
 
 import msgspec
 
+from dynamo.api.traffic import TracedRequest
 from dynamo.kernel.wire.message import RELAYS, PeerReply, PeerRequest
-
-
-class TracedRequest(msgspec.Struct, frozen=True):
-    """A running or recently completed client request."""
-
-    node: str
-    """The process that received the request."""
-
-    began: str
-    number: int
-    """The start time in microseconds on the node's clock. With `node`, it identifies the
-    request."""
-
-    key: str
-    """The id of the access key, `nobody`, or `everybody` if `access` is open."""
-
-    name: str
-    address: str
-    operation: str
-    """The S3 operation name, or the HTTP method."""
-
-    file: str
-    status: int | None
-    """The HTTP status. None while the request is running, 0 if the client disconnected."""
-
-    seconds: float
-    spent: dict[str, float]
-    """Seconds spent waiting for `client`, the local `disk`, another `node NAME` or `memory`. The
-    remainder is `work`."""
-
-    waits_for: str | None
-    """What the request is waiting for, as a key of `spent`. None if it has completed."""
-
-    user_agent: str = ""
-    """The start of the User-Agent header, for clients without a key. Observers do not get it."""
 
 
 class TraceFilter(msgspec.Struct, frozen=True):

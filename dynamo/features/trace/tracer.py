@@ -7,10 +7,11 @@ from operator import attrgetter
 
 import attrs
 
-from dynamo.bounds import BoundedMap
+from dynamo.api.traffic import TracedRequest
+from dynamo.common.bounds import BoundedMap
 from dynamo.features.audit.requests import describe_request
 from dynamo.features.audit.rules import matches_file_filter
-from dynamo.features.trace.messages import TracedRequest, TraceFilter, TraceRead, TraceReply
+from dynamo.features.trace.messages import TraceFilter, TraceRead, TraceReply
 from dynamo.http.request import Request
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.runtime.timeline import CLIENT

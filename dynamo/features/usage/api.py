@@ -4,10 +4,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 import attrs
-import msgspec
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET
 from msgspec.structs import asdict
 
+from dynamo.api import traffic as api
 from dynamo.features.usage.messages import UsageHistoryRead, UsageRead, UsageReply
 from dynamo.features.usage.meter import UsageMeter
 from dynamo.features.usage.rules import (
@@ -20,67 +20,20 @@ from dynamo.features.usage.rules import (
     rank,
     select_busiest,
 )
-from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import ParameterTypes, describe, documented
+from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.replica.fan_out import query_members
-from dynamo.ops.cluster.survey import SilentNode, estimate_reply_count, query_all_members
-from dynamo.rest.parameters import read_flag, read_query
+from dynamo.ops.cluster.survey import estimate_reply_count, query_all_members
+from dynamo.rest.serving import serve
 
 ROWS_MAX = 20_000
 """The most keys, and the most buckets, that all members together report separately."""
 
 HISTORIES_MAX = 6
 REPLY_TIMEOUT_S = 2.0
-
-_PARAMETERS: ParameterTypes = {
-    "history": documented(bool, "`true` to add the `history` of the six busiest keys and buckets.")
-}
-
-
-class _UsageCountsJson(msgspec.Struct, kw_only=True):
-    requests: int
-    errors: int
-    """Requests with a status of 400 or more, or that ended without a complete response."""
-
-    received_bytes: int
-    """Body bytes from clients."""
-
-    sent_bytes: int
-
-
-class _KeyUsageJson(_UsageCountsJson, kw_only=True):
-    key: str
-    """The id of the access key, `,anonymous`, `,admin`, or `,other` for the remaining keys."""
-
-    name: str
-    history: list[_UsageCountsJson] | UnsetType = UNSET
-    """The counts in each completed step, oldest first."""
-
-
-class _BucketUsageJson(_UsageCountsJson, kw_only=True):
-    bucket: str
-    """The name, or `/other` for the remaining buckets and those that do not exist."""
-
-    history: list[_UsageCountsJson] | UnsetType = UNSET
-    """The counts in each completed step, oldest first."""
-
-
-class _UsageJson(msgspec.Struct):
-    """The use of the cluster in the last `seconds`. Rows with more requests come first."""
-
-    seconds: int
-    step_seconds: int
-    keys: list[_KeyUsageJson]
-    buckets: list[_BucketUsageJson]
-    silent: list[SilentNode]
-    """The nodes and processes whose counts are missing."""
-
-    started: list[str]
-    """The nodes that have started in this period, and lack the counts from before."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -90,21 +43,14 @@ class UsageApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/usage", methods=["GET"])
-    @describe(
-        "Cluster",
-        needs="observe",
-        balancing="repeat",
-        query=_PARAMETERS,
-        responses={200: _UsageJson},
-    )
-    async def get_usage(self, request: Request) -> HttpResponse:
-        """Get the requests, errors and bytes of the last five minutes, by access key and bucket."""
-        has_history = read_flag(read_query(request, _PARAMETERS), "history")
+    @serve(app, api.get_usage)
+    @describe("Cluster", needs="observe", balancing="repeat")
+    async def get_usage(self, request: Request, query: api.UsageQuery) -> api.UsageJson:
+        has_history = query.get("history", False)
         view = self.coordinator.view
         clock = self.coordinator.clock
-        query = UsageRead(ROWS_MAX // estimate_reply_count(view))
-        replies, silent_nodes = await query_all_members(view, clock, query, REPLY_TIMEOUT_S)
+        wanted_rows = UsageRead(ROWS_MAX // estimate_reply_count(view))
+        replies, silent_nodes = await query_all_members(view, clock, wanted_rows, REPLY_TIMEOUT_S)
         keys = add_rows(reply.keys for reply in replies.values())
         buckets = add_rows(reply.buckets for reply in replies.values())
         key_histories: _Histories = {}
@@ -117,19 +63,19 @@ class UsageApi:
             key_histories = _add_histories(wanted.keys, [p.keys for p in parts.values()])
             bucket_histories = _add_histories(wanted.buckets, [p.buckets for p in parts.values()])
         key_rows = [
-            _KeyUsageJson(key=key, name=self.meter.find_key_name(key), **fields)
+            api.KeyUsageJson(key=key, name=self.meter.find_key_name(key), **fields)
             for key, fields in _describe_rows(keys, key_histories)
         ]
         bucket_rows = [
-            _BucketUsageJson(bucket=bucket, **fields)
+            api.BucketUsageJson(bucket=bucket, **fields)
             for bucket, fields in _describe_rows(buckets, bucket_histories)
         ]
         started = _list_started(replies)
-        usage = _UsageJson(WINDOW_S, STEP_S, key_rows, bucket_rows, silent_nodes, started)
-        return json_response(usage)
+        usage = api.UsageJson(WINDOW_S, STEP_S, key_rows, bucket_rows, silent_nodes, started)
+        return usage
 
 
-_Histories = dict[str, list[_UsageCountsJson]]
+_Histories = dict[str, list[api.UsageCountsJson]]
 
 
 def _add_histories(labels: Sequence[str], members: Sequence[list[Rows]]) -> _Histories:
@@ -139,7 +85,7 @@ def _add_histories(labels: Sequence[str], members: Sequence[list[Rows]]) -> _His
         for age in reversed(range(STEPS - 1))
     ]
     return {
-        label: [_UsageCountsJson(**asdict(step.get(label, Counts()))) for step in steps]
+        label: [api.UsageCountsJson(**asdict(step.get(label, Counts()))) for step in steps]
         for label in labels
     }
 

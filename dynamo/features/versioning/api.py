@@ -6,100 +6,28 @@ from typing import Any
 import attrs
 import msgspec
 
+from dynamo.api import versions as api
 from dynamo.errors import BadRequest, NoSuchFile
 from dynamo.features.versioning.listing import list_file_versions
 from dynamo.features.versioning.old_formats import VersionMarker, format_marker, list_dates
 from dynamo.features.versioning.rules.file_versions import FileVersion
 from dynamo.features.versioning.rules.history import written_ms
-from dynamo.features.versioning.rules.states import Versioning, versioning_state
-from dynamo.http.errors import HttpResponse, json_response
+from dynamo.features.versioning.rules.states import versioning_state
 from dynamo.http.request import Request
-from dynamo.http.route_description import ParameterTypes, describe, documented
+from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.coordinator.requests import STRICT
-from dynamo.kernel.model.formats.authors import Author, author_of
+from dynamo.kernel.model.formats.authors import author_of
 from dynamo.kernel.model.formats.versions import is_version_id, supports_object_lock
 from dynamo.kernel.model.names import decode_bucket, decode_key
-from dynamo.rest.listed_locks import ListedLocks, LockViewer
-from dynamo.rest.parameters import (
-    NEXT_PAGE,
-    PAGE_LIMIT,
-    PREFIX_PARAMETER,
-    Timestamp,
-    parse_bounded_int,
-    read_page_limit,
-    read_query,
-)
+from dynamo.rest.listed_locks import LockViewer
+from dynamo.rest.parameters import read_page_limit
 from dynamo.rest.permissions import permissions_of
+from dynamo.rest.serving import serve
 from dynamo.text.timestamps import timestamp
 
 PAGE_SIZE = 1000
-SCAN_MAX = 100_000_000
-"""The default and maximum number of versions that one request searches for deleted files."""
-
-_VERSIONS_QUERY: ParameterTypes = {**NEXT_PAGE, **PAGE_LIMIT}
-_ALL_VERSIONS_QUERY: ParameterTypes = {**PREFIX_PARAMETER, **_VERSIONS_QUERY}
-_DELETED_QUERY: ParameterTypes = {
-    "prefix": documented(str, "The folder, such as `photos/`."),
-    "scan_limit": documented(
-        int, "End the page after about this many versions, even if it is empty."
-    ),
-    **NEXT_PAGE,
-}
-
-
-class _VersionJson(msgspec.Struct, kw_only=True):
-    id: str
-    modified: Timestamp
-    latest: bool
-    deleted: bool
-    """True for a delete marker, which has no size and no ETag."""
-
-    size: int | None
-    etag: str | None
-    author: Author | None
-    """Who wrote the version, or None if unknown."""
-
-    locks: ListedLocks | msgspec.UnsetType = msgspec.UNSET
-    """Only in a bucket with object lock, and for a version with content."""
-
-
-class _VersionPage(msgspec.Struct):
-    """Versions of a file, the newest first."""
-
-    versioning: Versioning
-    versions: list[_VersionJson]
-    next: str | None
-    """The `start_after` for the next page, None on the last one."""
-
-
-class _ListedVersion(_VersionJson, kw_only=True):
-    key: str
-
-
-class _BucketVersionPage(msgspec.Struct):
-    """Versions by the name of their file, the newest first for each."""
-
-    versions: list[_ListedVersion]
-    next: str | None
-    """The `start_after` for the next page, None on the last one."""
-
-
-class _DeletedFile(msgspec.Struct):
-    key: str
-    deleted: Timestamp
-    author: Author | None
-
-
-class _DeletedPageJson(msgspec.Struct):
-    """Deleted files and folders that can be restored."""
-
-    versioning: Versioning
-    objects: list[_DeletedFile]
-    prefixes: list[str]
-    next: str | None
-    """The `start_after` for the next page, None on the last one."""
 
 
 @attrs.define(eq=False)
@@ -108,26 +36,19 @@ class VersionsApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/buckets/<bucket>/versions/<rest:key>", methods=["GET"])
-    @describe(
-        "Versions",
-        needs="ListBucketVersions",
-        balancing="repeat",
-        query=_VERSIONS_QUERY,
-        responses={200: _VersionPage},
-        errors=(NoSuchFile,),
-    )
-    async def list_versions(self, request: Request, bucket: str, key: str) -> HttpResponse:
-        """List the versions of a file."""
+    @serve(app, api.list_versions)
+    @describe("Versions", needs="ListBucketVersions", balancing="repeat", errors=(NoSuchFile,))
+    async def list_versions(
+        self, request: Request, bucket: str, key: str, query: api.VersionsQuery
+    ) -> api.VersionPageJson:
         name = decode_bucket(bucket)
         path = decode_key(key)
-        params = read_query(request, _VERSIONS_QUERY)
-        marker = VersionMarker.parse(path, params.get("start_after", ""))
+        marker = VersionMarker.parse(path, query.get("start_after", ""))
         start_after = marker.version_id
         if start_after and not is_version_id(start_after):
             raise BadRequest("bad_parameter", "start_after must be the id of a version.")
         bucket_info = await self.coordinator.find_bucket(name)
-        limit = read_page_limit(params)
+        limit = read_page_limit(query)
         page = await list_file_versions(
             self.coordinator,
             name,
@@ -143,26 +64,20 @@ class VersionsApi:
         next_marker = None
         if len(versions) > limit:
             next_marker = format_marker(versions[limit - 1].id, versions[limit], dates_ms[limit])
-        content = _VersionPage(
+        content = api.VersionPageJson(
             versioning=versioning_state(bucket_info.properties),
             versions=list(map(_version_json, versions[:limit], dates_ms, strict=False)),
             next=next_marker,
         )
         await self._add_locks(request, name, content.versions, versions)
-        return json_response(content)
+        return content
 
-    @app.route("/v1/buckets/<bucket>/versions", methods=["GET"])
-    @describe(
-        "Versions",
-        needs="ListBucketVersions",
-        balancing="repeat",
-        query=_ALL_VERSIONS_QUERY,
-        responses={200: _BucketVersionPage},
-    )
-    async def list_all_versions(self, request: Request, bucket: str) -> HttpResponse:
-        """List the versions of all files under a prefix."""
-        params = read_query(request, _ALL_VERSIONS_QUERY)
-        start_after = params.get("start_after", "")
+    @serve(app, api.list_all_versions)
+    @describe("Versions", needs="ListBucketVersions", balancing="repeat")
+    async def list_all_versions(
+        self, request: Request, bucket: str, query: api.AllVersionsQuery
+    ) -> api.BucketVersionPage:
+        start_after = query.get("start_after", "")
         version_marker, _, key = start_after.partition("/")
         marker = VersionMarker.parse(key, version_marker)
         if start_after and not (key and is_version_id(marker.version_id)):
@@ -170,15 +85,17 @@ class VersionsApi:
         page = await list_file_versions(
             self.coordinator,
             decode_bucket(bucket),
-            prefix=params.get("prefix", ""),
+            prefix=query.get("prefix", ""),
             start_after=(marker.key, marker.version_id),
-            limit=read_page_limit(params),
+            limit=read_page_limit(query),
             options=STRICT,
             bounded=True,
         )
         dates_ms = list_dates((*page.versions, *page.lookahead), marker)
         versions = [
-            _ListedVersion(key=file.key, **msgspec.structs.asdict(_version_json(file, date_ms)))
+            api.ListedVersionJson(
+                key=file.key, **msgspec.structs.asdict(_version_json(file, date_ms))
+            )
             for file, date_ms in zip(page.versions, dates_ms, strict=False)
         ]
         await self._add_locks(request, decode_bucket(bucket), versions, page.versions)
@@ -186,30 +103,21 @@ class VersionsApi:
         if page.next is not None:
             key, version_id = page.next
             next_marker = f"{format_marker(version_id, page.lookahead[0], dates_ms[-1])}/{key}"
-        return json_response(_BucketVersionPage(versions, next_marker))
+        return api.BucketVersionPage(versions, next_marker)
 
-    @app.route("/v1/buckets/<bucket>/deleted", methods=["GET"])
-    @describe(
-        "Versions",
-        needs="ListBucketVersions",
-        balancing="repeat",
-        lists_one_folder=True,
-        query=_DELETED_QUERY,
-        responses={200: _DeletedPageJson},
-    )
-    async def list_deleted(self, request: Request, bucket: str) -> HttpResponse:
-        """List the deleted files and folders in one folder."""
+    @serve(app, api.list_deleted)
+    @describe("Versions", needs="ListBucketVersions", balancing="repeat", lists_one_folder=True)
+    async def list_deleted(
+        self, request: Request, bucket: str, query: api.DeletedQuery
+    ) -> api.DeletedPageJson:
         name = decode_bucket(bucket)
-        params = read_query(request, _DELETED_QUERY)
-        prefix = params.get("prefix", "")
-        start_after = params.get("start_after", "")
-        scan_limit = parse_bounded_int(
-            "scan_limit", params.get("scan_limit", str(SCAN_MAX)), SCAN_MAX
-        )
+        prefix = query.get("prefix", "")
+        start_after = query.get("start_after", "")
+        scan_limit = query.get("scan_limit", api.DELETED_SCAN_MAX)
         bucket_info = await self.coordinator.find_bucket(name)
         state = versioning_state(bucket_info.properties)
         if state == "off":
-            return json_response(_DeletedPageJson(state, [], [], None))
+            return api.DeletedPageJson(state, [], [], None)
         clock = self.coordinator.clock
         # Live versions cannot be skipped, so only a cursor lets a retry get further.
         deadline = clock.seconds() + self.coordinator.buckets.defaults.timeout
@@ -218,13 +126,13 @@ class VersionsApi:
             if page.objects or page.prefixes or page.next is None or clock.seconds() > deadline:
                 break
             start_after = page.next
-        return json_response(page)
+        return page
 
     async def _add_locks(
         self,
         request: Request,
         name: str,
-        entries: Iterable[_VersionJson],
+        entries: Iterable[api.VersionJson],
         files: Iterable[FileVersion],
     ) -> None:
         if not supports_object_lock((await self.coordinator.find_bucket(name)).properties):
@@ -235,8 +143,8 @@ class VersionsApi:
                 entry.locks = viewer.describe(file.key, file.id, file.version.notes)
 
     async def _find_deleted(
-        self, name: str, state: Versioning, prefix: str, start_after: str
-    ) -> _DeletedPageJson:
+        self, name: str, state: api.Versioning, prefix: str, start_after: str
+    ) -> api.DeletedPageJson:
         """Return the deleted files and folders among the next `PAGE_SIZE` versions."""
         list_args: dict[str, Any] = {"prefix": prefix, "delimiter": "/", "options": STRICT}
         page = await list_file_versions(
@@ -255,16 +163,16 @@ class VersionsApi:
             file.key for file in page.versions if not file.is_delete_marker
         }
         objects = [
-            _DeletedFile(file.key, timestamp(written_ms(file)), author_of(file.version))
+            api.DeletedFile(file.key, timestamp(written_ms(file)), author_of(file.version))
             for file in page.versions
             if file.is_latest and file.is_delete_marker and file.key in restorable_keys
         ]
-        return _DeletedPageJson(state, objects, deleted_prefixes, next_key or None)
+        return api.DeletedPageJson(state, objects, deleted_prefixes, next_key or None)
 
 
-def _version_json(file_version: FileVersion, date_ms: int) -> _VersionJson:
+def _version_json(file_version: FileVersion, date_ms: int) -> api.VersionJson:
     has_content = file_version.version.is_readable and not file_version.is_delete_marker
-    return _VersionJson(
+    return api.VersionJson(
         id=file_version.id,
         modified=timestamp(date_ms or written_ms(file_version)),
         latest=file_version.is_latest,

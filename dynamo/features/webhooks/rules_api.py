@@ -1,12 +1,11 @@
 """REST routes for a bucket's notification rules, equivalent to S3's `?notification`."""
 
 from collections.abc import Callable, Sequence
-from typing import Annotated, Literal
 from urllib.parse import quote, unquote_plus
 
 import attrs
-import msgspec
 
+from dynamo.api import webhooks as api
 from dynamo.errors import SettingsFull
 from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION
@@ -18,56 +17,17 @@ from dynamo.features.webhooks.rules.notification import (
     WebhookStart,
 )
 from dynamo.features.webhooks.webhooks_api import WEBHOOK_NAME, bad_webhook
-from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import ResponseSpec, describe
+from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.names import check_prefix, decode_bucket, decode_path
 from dynamo.rest.bucket_editor import BucketEditor
-from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.rest.serving import serve
 from dynamo.text.urls import parse_url
 
 _EVENTS = {"created": "s3:ObjectCreated:*", "deleted": "s3:ObjectRemoved:*"}
-
-
-class _NewRuleJson(msgspec.Struct, forbid_unknown_fields=True):
-    """A notification rule. It replaces any rule with the same webhook, prefix and suffix."""
-
-    webhook: str
-    """The name of a registered webhook."""
-
-    prefix: str = ""
-    suffix: str = ""
-
-    events: Annotated[list[Literal["created", "deleted"]], msgspec.Meta(min_length=1)] | None = None
-    """The event types to send. Defaults to both."""
-
-
-class _RuleJson(msgspec.Struct):
-    """A bucket notification rule."""
-
-    webhook: str
-
-    address: str | None
-    """The URL without its path and query. null if this node knows no such webhook."""
-
-    prefix: str
-    suffix: str
-
-    events: tuple[str, ...]
-    """S3 event names, such as `s3:ObjectCreated:*`."""
-
-
-class _RulesJson(msgspec.Struct):
-    """A bucket's notification rules."""
-
-    rules: list[_RuleJson]
-
-    allowed: list[str]
-    """The names of the webhooks that the bucket may use."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -79,41 +39,30 @@ class WebhookRulesApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/buckets/<bucket>/webhooks", methods=["GET"])
-    @describe(
-        "Changes", needs="GetBucketNotification", balancing="repeat", responses={200: _RulesJson}
-    )
-    async def list_webhook_rules(self, request: Request, bucket: str) -> HttpResponse:
-        """List a bucket's notification rules."""
-        read_query(request, NO_PARAMETERS)
+    @serve(app, api.list_webhook_rules)
+    @describe("Changes", needs="GetBucketNotification", balancing="repeat")
+    async def list_webhook_rules(self, request: Request, bucket: str) -> api.RulesJson:
         return self._describe_rules(await self.coordinator.find_bucket(decode_bucket(bucket)))
 
-    @app.route("/v1/buckets/<bucket>/webhooks", methods=["POST"])
-    @describe(
-        "Changes",
-        needs="PutBucketNotification",
-        balancing="once",
-        body=_NewRuleJson,
-        responses={200: _RulesJson},
-        errors=(SettingsFull,),
-    )
-    async def add_webhook_rule(self, request: Request, bucket: str) -> HttpResponse:
-        """Add a notification rule. A new webhook receives all changes made after the response."""
-        params = await read_json(request, _NewRuleJson)
+    @serve(app, api.add_webhook_rule)
+    @describe("Changes", needs="PutBucketNotification", balancing="once", errors=(SettingsFull,))
+    async def add_webhook_rule(
+        self, request: Request, bucket: str, body: api.NewRuleJson
+    ) -> api.RulesJson:
         source = await self.coordinator.find_bucket(decode_bucket(bucket))
-        if params.webhook not in self.registry.list_allowed(source):
+        if body.webhook not in self.registry.list_allowed(source):
             raise bad_webhook(
-                f"There is no webhook {params.webhook[:100]!r} that this bucket may use. Specify "
+                f"There is no webhook {body.webhook[:100]!r} that this bucket may use. Specify "
                 "an http:// or https:// URL, or ask an operator to run `dynamo webhook allow`."
             )
-        request.audit_note = AuditNote(target=f"{source.name} to {params.webhook}", is_change=True)
+        request.audit_note = AuditNote(target=f"{source.name} to {body.webhook}", is_change=True)
         new_rule = EventRule(
             id=self.random_bytes(16).hex(),
             form="Queue",
-            arn=f"arn:dynamo:sqs::{params.webhook}:webhook",
-            events=tuple(_EVENTS[event] for event in dict.fromkeys(params.events or _EVENTS)),
-            prefix=_encode_filter(params.prefix),
-            suffix=_encode_filter(params.suffix),
+            arn=f"arn:dynamo:sqs::{body.webhook}:webhook",
+            events=tuple(_EVENTS[event] for event in dict.fromkeys(body.events or _EVENTS)),
+            prefix=_encode_filter(body.prefix),
+            suffix=_encode_filter(body.suffix),
         )
 
         def edit(rules: Sequence[EventRule]) -> list[EventRule]:
@@ -127,22 +76,9 @@ class WebhookRulesApi:
         position = (await self.feed.read(source.name, None)).next
         return self._describe_rules(await self._update_rules(request, source, edit, position))
 
-    @app.route("/v1/buckets/<bucket>/webhooks/<name>", methods=["DELETE"])
-    @describe(
-        "Changes",
-        needs="PutBucketNotification",
-        balancing="once",
-        path=WEBHOOK_NAME,
-        responses={
-            204: ResponseSpec(description="The bucket's rules for this webhook were removed.")
-        },
-    )
-    async def remove_webhook_rules(self, request: Request, bucket: str, name: str) -> HttpResponse:
-        """Remove a bucket's rules for a webhook, and discard its pending events.
-
-        A webhook restricted to this bucket is deleted too.
-        """
-        read_query(request, NO_PARAMETERS)
+    @serve(app, api.remove_webhook_rules)
+    @describe("Changes", needs="PutBucketNotification", balancing="once", path=WEBHOOK_NAME)
+    async def remove_webhook_rules(self, request: Request, bucket: str, name: str) -> None:
         source = await self.coordinator.find_bucket(decode_bucket(bucket))
         name = decode_path(name.encode())
         request.audit_note = AuditNote(target=f"{source.name} to {name}", is_change=True)
@@ -152,7 +88,6 @@ class WebhookRulesApi:
         webhook = self.registry.all().get(name)
         if webhook is not None and webhook.bucket_id == source.bucket_id:
             await self.registry.remove(name)
-        return HttpResponse(204, [])
 
     async def _update_rules(
         self,
@@ -170,17 +105,17 @@ class WebhookRulesApi:
         editor = BucketEditor(self.coordinator, request, bucket.name)
         return await editor.change_documents(edit_document)
 
-    def _describe_rules(self, bucket: Bucket) -> HttpResponse:
+    def _describe_rules(self, bucket: Bucket) -> api.RulesJson:
         webhooks = self.registry.all()
         names = self.registry.list_allowed(bucket)
         addresses = {name: parse_url(webhooks[name].webhook.url).origin for name in names}
         rules = [
-            _RuleJson(
+            api.RuleJson(
                 rule.target, addresses.get(rule.target), *_rule_identity(rule)[1:], rule.events
             )
             for rule in Notification.decode(bucket.properties.document(NOTIFICATION)).rules
         ]
-        return json_response(_RulesJson(rules, names))
+        return api.RulesJson(rules, names)
 
 
 def _encode_filter(text: str) -> str:

@@ -8,6 +8,7 @@ from xml.etree import ElementTree
 
 import attrs
 
+from dynamo.api.limits import KEY_BYTES_MAX
 from dynamo.features.feed.reader import FeedReader
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
@@ -36,7 +37,6 @@ from dynamo.features.webhooks.rules.notification import (
 from dynamo.http.errors import HttpResponse
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.metadata import UPLOADED_META
-from dynamo.kernel.model.names import KEY_BYTES_MAX
 from dynamo.kernel.model.record import Version
 from dynamo.text.bucket_kinds import advise_conversion
 

@@ -15,11 +15,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.web.http import stringToDatetime
 
+from dynamo.api.deliveries import DeliveryStatus, Kind
 from dynamo.config.schema import Webhook
 from dynamo.features.deliveries.http_client.client import HttpClientFactory
 from dynamo.features.deliveries.http_client.limits import ResponseTimeout, TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
-from dynamo.features.deliveries.rules.deliveries import Delivery, DeliveryStatus, Kind
+from dynamo.features.deliveries.rules.deliveries import Delivery
 from dynamo.features.feed.rules.changes import Change
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION
 from dynamo.features.webhooks.registry import WebhookRegistry

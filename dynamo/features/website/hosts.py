@@ -10,7 +10,8 @@ from typing import NamedTuple
 
 import attrs
 
-from dynamo.features.website.rules import WEBSITE, Website, decode_site
+from dynamo.api.settings import Website
+from dynamo.features.website.rules import WEBSITE, decode_site
 from dynamo.http.browser_guard import HOSTS_MAX, find_subdomain, is_own_host
 from dynamo.http.request_head import RequestHead
 from dynamo.kernel.storage.bucket_table import BucketTable

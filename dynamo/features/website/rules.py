@@ -6,6 +6,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from dynamo.api.settings import Redirect, RedirectRule, Website
 from dynamo.errors import BadRequest
 from dynamo.features.s3.errors import InvalidSetting
 from dynamo.kernel.model.names import check_key
@@ -23,37 +24,6 @@ REDIRECT_STATUSES = (MOVED_PERMANENTLY, FOUND, 303, 307, 308)
 _HOST = re.compile(r"[0-9A-Za-z\[][!-~]{0,1023}")
 _URL_RESERVED = "/:?#[]@!$&'()*+,;=%"
 """Reserved URL characters: preserved in configured redirects, but escaped in requested keys."""
-
-
-class Redirect(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A redirect target. Omitted parts are taken from the request."""
-
-    host: str = ""
-    protocol: str = ""
-    key: str | None = None
-    prefix: str | None = None
-    """Replaces the prefix that the rule matched."""
-    status: int | None = None
-
-
-class RedirectRule(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Redirects keys that begin with `prefix`. If `error` is set, only on that HTTP status."""
-
-    redirect: Redirect
-    prefix: str | None = None
-    error: int | None = None
-
-
-class Website(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A bucket's website configuration. Either `index` or `moved` is set."""
-
-    index: str = ""
-    """The index document, served for paths that end in a slash."""
-    error: str = ""
-    """The error document, served with 403 and 404 responses."""
-    rules: tuple[RedirectRule, ...] = ()
-    moved: Redirect | None = None
-    """The target to which all requests are redirected."""
 
 
 class RequestUrl(msgspec.Struct, frozen=True):

@@ -3,6 +3,7 @@
 import re
 from xml.etree import ElementTree
 
+from dynamo.api.settings import Redirect, RedirectRule, Website
 from dynamo.features.s3.bucket_configuration import change_configuration, read_configuration
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.errors import S3Error, invalid_argument, invalid_request, malformed_xml
@@ -10,14 +11,7 @@ from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.uploads import read_verified_body
 from dynamo.features.s3.xml import child_text, element, parse_xml, xml_response
-from dynamo.features.website.rules import (
-    WEBSITE,
-    Redirect,
-    RedirectRule,
-    Website,
-    decode_site,
-    encode_site,
-)
+from dynamo.features.website.rules import WEBSITE, decode_site, encode_site
 from dynamo.http.errors import HttpResponse
 
 _REDIRECT_ALL_TAG = "RedirectAllRequestsTo"

@@ -5,6 +5,7 @@ from http import HTTPStatus
 
 import attrs
 
+from dynamo.api.settings import Website
 from dynamo.errors import AccessDenied, BadRequest, DynamoError, NoSuchFile
 from dynamo.features.access.bucket_cors import add_vary_header
 from dynamo.features.access.gate import AccessGate
@@ -19,7 +20,7 @@ from dynamo.features.s3.uploads import DEFAULT_TYPE
 from dynamo.features.s3.version_lookup import find_version
 from dynamo.features.website import rules
 from dynamo.features.website.hosts import WebsiteHostResolver, is_presigned
-from dynamo.features.website.rules import RequestUrl, Website
+from dynamo.features.website.rules import RequestUrl
 from dynamo.http.errors import HttpResponse, error_headers
 from dynamo.http.request import AuditNote, Request
 from dynamo.kernel.coordinator.requests import ReadResult

@@ -8,25 +8,24 @@ from urllib.parse import quote
 import attrs
 import msgspec
 
+from dynamo.api import zips as api
+from dynamo.api.fields import Binary
 from dynamo.errors import BadRequest, DynamoError, NoSuchFile, Overloaded
 from dynamo.features.access.permissions import access_of
 from dynamo.features.zips.service import ZipStreamer, folder_name
 from dynamo.http.chunked_response import ChunkedResponse
-from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import (
     READ_ONLY,
-    ParameterTypes,
     ResponseSpec,
     describe,
-    documented,
 )
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.names import check_key, check_prefix, decode_bucket, encode_segment
 from dynamo.log import make_logger
-from dynamo.rest.object_response import Binary
-from dynamo.rest.parameters import parse_urlencoded, read_query
+from dynamo.rest.queries import parse_urlencoded
+from dynamo.rest.serving import NO_STORE, Reply, serve
 from dynamo.rest.write_headers import read_small_body
 
 ZIPS_MAX = 32
@@ -40,25 +39,9 @@ FORM_BYTES_MAX = 1024 * 1024
 LINK_TTL_S = 300
 
 _Names = Annotated[list[str], msgspec.Meta(min_length=1, max_length=NAMES_MAX)]
-_FOLDER: ParameterTypes = {
-    "prefix": documented(str, "The folder, such as `2026/`. By default the whole bucket.")
-}
 _ZIP = ResponseSpec({"application/zip": Binary}, "The zip file, with chunked transfer encoding.")
 
 log = make_logger()
-
-
-class _ZipChoiceJson(msgspec.Struct):
-    names: str = ""
-    """A JSON list of names relative to the prefix, such as `["a.txt", "may/"]`. A trailing slash
-    selects a folder. By default, everything is included."""
-
-
-class _ZipLink(msgspec.Struct):
-    """A presigned URL for an HTML form, which cannot send credentials."""
-
-    url: str
-    """The path and query to submit the form to. Valid for five minutes."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -68,51 +51,40 @@ class ZipsApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/buckets/<bucket>/zip", methods=["GET"])
+    @serve(app, api.zip_folder)
+    @describe("Files", needs="list", balancing="slow", responses={200: _ZIP}, errors=(NoSuchFile,))
+    async def zip_folder(self, request: Request, bucket: str, query: api.ZipQuery) -> None:
+        await self._send_zip(
+            request, decode_bucket(bucket), check_prefix(query.get("prefix", "")), None
+        )
+
+    @serve(app, api.zip_files)
     @describe(
         "Files",
         needs="list",
         balancing="slow",
-        query=_FOLDER,
-        responses={200: _ZIP},
-        errors=(NoSuchFile,),
-    )
-    async def zip_folder(self, request: Request, bucket: str) -> None:
-        """Download a folder as a zip file.
-
-        Omitted and renamed files are listed in the archive's `NOTES.txt`. If an error occurs during
-        the download, the connection is aborted.
-        """
-        await self._send_zip(request, decode_bucket(bucket), _read_prefix(request), None)
-
-    @app.route("/v1/buckets/<bucket>/zip", methods=["POST"])
-    @describe(
-        "Files",
-        needs="list",
-        balancing="slow",
-        query=_FOLDER,
-        body={"application/x-www-form-urlencoded": _ZipChoiceJson},
+        body={"application/x-www-form-urlencoded": api.ZipChoiceJson},
         responses={200: _ZIP},
         errors=(NoSuchFile,),
         unaudited=READ_ONLY,
     )
-    async def zip_files(self, request: Request, bucket: str) -> None:
-        """Download selected files and subfolders as a zip file."""
-        prefix = _read_prefix(request)
+    async def zip_files(self, request: Request, bucket: str, query: api.ZipQuery) -> None:
+        prefix = check_prefix(query.get("prefix", ""))
         names = _read_names(await read_small_body(request, FORM_BYTES_MAX), prefix)
         await self._send_zip(request, decode_bucket(bucket), prefix, names)
 
-    @app.route("/v1/buckets/<bucket>/zip/link", methods=["GET"])
-    @describe("Files", needs="list", balancing="repeat", query=_FOLDER, responses={200: _ZipLink})
-    async def get_zip_link(self, request: Request, bucket: str) -> HttpResponse:
-        """Get a presigned URL for downloading a zip file with POST."""
+    @serve(app, api.get_zip_link)
+    @describe("Files", needs="list", balancing="repeat")
+    async def get_zip_link(
+        self, request: Request, bucket: str, query: api.ZipQuery
+    ) -> Reply[api.ZipLink]:
         name = decode_bucket(bucket)
         access = access_of(request)
         await self.coordinator.find_bucket(name)
         path = f"/v1/buckets/{encode_segment(name)}/zip"
-        params = [(b"prefix", _read_prefix(request).encode())]
-        query = access.presign(b"POST", path.encode(), params, LINK_TTL_S)[0].decode()
-        return json_response(_ZipLink(f"{path}?{query}"), headers=[(b"Cache-Control", b"no-store")])
+        params = [(b"prefix", check_prefix(query.get("prefix", "")).encode())]
+        signed_query = access.presign(b"POST", path.encode(), params, LINK_TTL_S)[0].decode()
+        return Reply(api.ZipLink(f"{path}?{signed_query}"), NO_STORE)
 
     async def _send_zip(
         self, request: Request, bucket: str, prefix: str, names: Sequence[str] | None
@@ -139,10 +111,6 @@ class ZipsApi:
             raise
         finally:
             self._active_downloads -= 1
-
-
-def _read_prefix(request: Request) -> str:
-    return check_prefix(read_query(request, _FOLDER).get("prefix", ""))
 
 
 def _read_names(form: bytes, prefix: str) -> list[str] | None:

@@ -12,7 +12,7 @@ task, which disables throttling until its work is done.
 """
 
 from math import inf
-from typing import Literal, Protocol
+from typing import Protocol
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
@@ -20,13 +20,13 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from dynamo.bounds import backoff
+from dynamo.api.model import Liveness, TaskState, TaskStatus, ThrottleStatus
+from dynamo.common.bounds import backoff
 from dynamo.errors import DynamoError
 from dynamo.kernel.background.admission import PAUSE_MAX_S as THROTTLE_MAX_S
 from dynamo.kernel.background.admission import AdmissionControl, RateMeter, guaranteed_share
 from dynamo.kernel.background.eta import EtaEstimator, estimate_wall_time
 from dynamo.kernel.background.task import Task, WakeUp
-from dynamo.kernel.interfaces import Liveness
 from dynamo.log import make_logger
 from dynamo.runtime.stalls import rename_current_call, timed
 
@@ -41,7 +41,6 @@ SLICE_S = 0.05
 LONG_STEP_S = 60.0
 """The age from which a step shows progress by calling `throttle`, although it may still fail."""
 
-State = Literal["running", "idle", "paused"]
 
 log = make_logger()
 
@@ -98,31 +97,11 @@ class ScheduledTask:
         return self.active_s + max(0.0, now - self.working_since)
 
     @property
-    def state(self) -> State:
+    def state(self) -> TaskState:
         """Return the state that operators see. If a task is paused, its last step may still run."""
         if self.paused:
             return "paused"
         return "running" if self.busy or self.current_step is not None else "idle"
-
-
-@attrs.frozen
-class TaskStatus:
-    """The state of one task, as an operator sees it."""
-
-    name: str
-    state: State
-    done: int
-    left: int | None
-
-    rate: float
-    """Units done per second, over the last minute."""
-
-    seconds_left: float | None = None
-
-    guaranteed: float = 0.0
-    """The fraction of time that the task gets regardless of client latency."""
-
-    hurried: bool = False
 
 
 @attrs.frozen
@@ -133,20 +112,6 @@ class UnfinishedTask:
     progress: tuple[int, int]
     reason: str
     """The last failure, or "" if the task is only in a step."""
-
-
-@attrs.frozen
-class ThrottleStatus:
-    """The current time budget of background work, and the latencies that determine it."""
-
-    share: float
-    """Fraction of time for all background tasks together."""
-
-    foreground_p99: float | None
-    """p99 client latency in seconds, or None without requests."""
-
-    target: float
-    """The p99 latency above which background work is throttled."""
 
 
 class NodeReadiness(Protocol):

@@ -9,6 +9,7 @@ from collections.abc import Callable
 import attrs
 import msgspec
 
+from dynamo.api.limits import HOLD_MAX_S
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.entries import ADMIN
 from dynamo.kernel.storage.bucket_table import BucketTable
@@ -16,7 +17,6 @@ from dynamo.kernel.storage.bucket_table import BucketTable
 HOLD_ENTRY = ADMIN + "/snapshot-hold"
 """The system entry. Its prefix excludes it from backups."""
 
-HOLD_MAX_S = 86400
 
 HOLD_CLAUSE = "the hold for snapshots must end first"
 HOLD_REASON = f"{HOLD_CLAUSE.capitalize()}."

@@ -17,7 +17,7 @@ import attrs
 import msgspec
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.errors import QuorumNotMet
 from dynamo.kernel.coordinator.merged_scan import MergedScan
 from dynamo.kernel.coordinator.node_scan import HintsPending, NodeScan, NodeUnusable

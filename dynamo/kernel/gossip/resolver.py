@@ -9,7 +9,7 @@ import attrs
 from twisted.internet.interfaces import IReactorPluggableNameResolver, IResolutionReceiver
 from zope.interface import implementer
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.log import make_logger
 from dynamo.runtime.node_reactor import INodeReactor
 

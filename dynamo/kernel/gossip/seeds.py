@@ -10,8 +10,8 @@ from typing import NamedTuple, Protocol
 from twisted.internet.abstract import isIPAddress, isIPv6Address
 from twisted.internet.defer import Deferred
 
+from dynamo.common.local_addresses import is_local_address
 from dynamo.kernel.gossip.resolver import RETRY_S, TTL_S, HostPort, format_address, resolve_host
-from dynamo.runtime.local_addresses import is_local_address
 from dynamo.runtime.node_reactor import INodeReactor
 from dynamo.runtime.repeater import Repeater
 

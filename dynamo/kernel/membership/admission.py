@@ -9,7 +9,7 @@ from collections.abc import Callable
 import attrs
 from twisted.internet.defer import Deferred
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.kernel.gossip.swim.lineages import LineageAllowlist
 from dynamo.kernel.gossip.swim.liveness_rules import MEMBERS_MAX
 from dynamo.kernel.membership.identity import NodeIdentity

@@ -6,7 +6,7 @@ from typing import Protocol
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.kernel.gossip.seeds import SeedResolver
 from dynamo.kernel.gossip.swim.effects import (
     ClusterMet,

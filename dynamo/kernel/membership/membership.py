@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
+from dynamo.api.model import Liveness as LivenessWord
 from dynamo.errors import NotReady
 from dynamo.kernel.gossip.congestion import compute_silence_grace_s
 from dynamo.kernel.gossip.datagram_codec import BadDatagram, GossipCodec, decode_state, encode_state
@@ -22,7 +23,6 @@ from dynamo.kernel.gossip.swim.member import (
     MemberRecord,
 )
 from dynamo.kernel.gossip.udp import GossipProtocol
-from dynamo.kernel.interfaces import Liveness as LivenessWord
 from dynamo.kernel.interfaces import MemberStatus, Peer, Replica
 from dynamo.kernel.membership.admission import NO_TESTIMONY, PeerAdmission
 from dynamo.kernel.membership.founding import FoundingGuard

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 import attrs
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.errors import DynamoError, PeerOfOtherCluster, PeerProtocolError, PeerUnreachable
 from dynamo.kernel.gossip.datagram_codec import BadDatagram, decode_state, encode_state
 from dynamo.kernel.gossip.swim.effects import StartPushPull

@@ -32,7 +32,6 @@ from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of
 from dynamo.kernel.model.record import RETRIED_MS
 
 BUCKET_ID_BYTES = 8
-REPLICAS_MAX = 1024
 
 GENERATIONS_MAX = 100_000
 """How often a bucket name can be created. Nodes track every deleted generation, so this bounds the

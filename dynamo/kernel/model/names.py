@@ -7,10 +7,8 @@ import re
 from functools import lru_cache
 from urllib.parse import quote, unquote_to_bytes
 
+from dynamo.api.limits import BUCKET_BYTES_MAX, KEY_BYTES_MAX
 from dynamo.errors import BadRequest
-
-BUCKET_BYTES_MAX = 255
-KEY_BYTES_MAX = 1024
 
 _FORBIDDEN = re.compile(r"[/\x00-\x1f\x7f-\x9f]")
 _BROKEN_ESCAPE = re.compile(rb"%(?![0-9A-Fa-f]{2})")

@@ -11,7 +11,7 @@ from random import Random
 
 import attrs
 
-from dynamo.bounds import backoff
+from dynamo.common.bounds import backoff
 from dynamo.errors import DynamoError, NotReady
 from dynamo.kernel.membership.admission import OUTDATED
 from dynamo.kernel.membership.journal_replay import (

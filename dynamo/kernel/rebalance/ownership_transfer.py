@@ -15,6 +15,7 @@ from collections.abc import Iterable, Mapping
 
 import attrs
 
+from dynamo.api.model import Moving, Progress
 from dynamo.errors import NotReady
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.handover.gate import HandoverGate
@@ -29,14 +30,12 @@ from dynamo.kernel.repair.isolated_files import IsolatedFiles
 from dynamo.kernel.replica.read_dependencies import ReadDependencies, may_be_up
 from dynamo.kernel.ring.layout.data_requirements import (
     DrainProgress,
-    Moving,
     PullRequirements,
     count_gains,
     pull_requirements,
     shrunk_partitions,
 )
 from dynamo.kernel.ring.layout.layout import NONE, Layout
-from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.peer_messages import PullAgain, PullAgainReply
 from dynamo.log import make_logger

@@ -21,6 +21,7 @@ import attrs
 from twisted.internet.defer import CancelledError, Deferred, DeferredList
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.api.model import Moving
 from dynamo.errors import DynamoError, StorageFull
 from dynamo.kernel.background.moved_state import StateCopyTracker
 from dynamo.kernel.rebalance.pull_pass import PartitionPull
@@ -28,7 +29,7 @@ from dynamo.kernel.repair.partition_sync import RepairContext
 from dynamo.kernel.replica.chunk_verification import find_unreadable
 from dynamo.kernel.replica.headroom import PAUSED_MESSAGE
 from dynamo.kernel.replica.transfer import TransferThrottle, fetch_chunk, other_members
-from dynamo.kernel.ring.layout.data_requirements import TRANSFERS_MAX, Moving
+from dynamo.kernel.ring.layout.data_requirements import TRANSFERS_MAX
 from dynamo.kernel.ring.recovery import PartitionPullTracker
 from dynamo.kernel.ring.source_evidence import Pair
 from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX

@@ -10,13 +10,13 @@ from typing import Protocol
 
 import attrs
 
+from dynamo.api.model import Moving
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, PeerProtocolError, StorageFull
 from dynamo.kernel.model.chunk_spans import order_chunks
 from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.rebalance.blocked_files import advise_unblocking, describe_file
 from dynamo.kernel.repair.partition_sync import PartitionSync
 from dynamo.kernel.replica.transfer import ChunkUnavailable
-from dynamo.kernel.ring.layout.data_requirements import Moving
 from dynamo.kernel.ring.recovery import PartitionPullTracker
 from dynamo.kernel.storage.records import row_keys
 from dynamo.kernel.storage.records.record_jobs import MergeRequest

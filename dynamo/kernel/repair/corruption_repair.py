@@ -22,7 +22,7 @@ from typing import Any, Protocol
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.errors import Corrupt, DynamoError, MissingChunks, NotReady, StorageFault
 from dynamo.kernel.background.task import Task
 from dynamo.kernel.coordinator.quorum_options import Defaults

@@ -10,13 +10,13 @@ from functools import partial
 import attrs
 from twisted.internet.defer import Deferred
 
+from dynamo.api.partitions import position
 from dynamo.errors import BadRequest, NotReady
 from dynamo.kernel.replica.headroom import HeadroomGuard
 from dynamo.kernel.replica.incoming_backlog import IncomingBacklog
 from dynamo.kernel.replica.read_dependencies import ReadDependencies
 from dynamo.kernel.replica.write_barrier import LayoutWriteBarrier
 from dynamo.kernel.ring.recovery import MerkleComparisonHistory
-from dynamo.kernel.ring.ring import position
 from dynamo.kernel.ring.source_evidence import Pair
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.records.key_index import IndexEntry

@@ -12,8 +12,8 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import attrs
-import msgspec
 
+from dynamo.api.model import Progress
 from dynamo.kernel.ring.source_evidence import Pair, SourceEvidence
 
 
@@ -100,22 +100,6 @@ class MerkleComparisonHistory:
 
 RATE_SAMPLES = 10
 """Number of samples over which rates are measured, about one for each second."""
-
-
-class Progress(msgspec.Struct, frozen=True):
-    """Progress of a node that recovers data."""
-
-    partitions_done: int
-    partitions_left: int
-    bytes: int
-    """Bytes received for this recovery or ring change, since the node started."""
-
-    bytes_per_second: float
-    seconds_left: float | None
-    """The estimated remaining time, or None if unknown."""
-
-    waits_for: str = ""
-    """Reason why the recovery waits, "" if it can continue."""
 
 
 class PartitionPullTracker:

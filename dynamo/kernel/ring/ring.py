@@ -10,14 +10,15 @@ stay in it, and requests skip them (`dynamo.kernel.ring.preference_list`).
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from functools import cache, lru_cache, partial
+from functools import cache, partial
 from hashlib import blake2b
 from itertools import chain
 from math import isfinite
 
 import msgspec
 
-from dynamo.bounds import BoundedMap
+from dynamo.api.partitions import partition_of
+from dynamo.common.bounds import BoundedMap
 from dynamo.kernel.hosts import PROCESSES_MAX, divide_partitions, host_of, members_by_host
 from dynamo.kernel.ring.disk_shares import divide_by_size, weigh_hosts
 from dynamo.kernel.ring.fragment_ranks import WIDTH_MAX, alternate_zones, balance_ranks
@@ -29,9 +30,6 @@ PARTITIONS_MAX = 2**20
 
 _CACHED_NAMES_MAX = 2_000_000
 """The limit on the total length of a ring's cached rankings."""
-
-POSITION_CACHE_SIZE = 1024
-"""The size of the cache of key hashes."""
 
 
 class RingMember(msgspec.Struct, frozen=True, array_like=True):
@@ -212,21 +210,6 @@ class Ring:
             )
             fallbacks += unranked_hosts
         return [*leading_hosts, *alternate_zones(leading_hosts, fallbacks, self._zones)]
-
-
-@lru_cache(maxsize=POSITION_CACHE_SIZE)
-def partition_of(bucket_id: bytes, key: bytes, partitions: int) -> int:
-    """Return the partition of a key. These are the top bits of its `position`."""
-    return (int.from_bytes(position(bucket_id, key)) * partitions) >> 64
-
-
-def position(bucket_id: bytes, key: bytes) -> bytes:
-    """Return a key's 8-byte position in the hash space.
-
-    Only the part before the first NUL is hashed, and client keys contain none. Internal records
-    such as upload parts append a NUL and a suffix, which co-locates them with their file.
-    """
-    return blake2b(bucket_id + key.partition(b"\0")[0], digest_size=8).digest()
 
 
 def _compute_version(members: tuple[RingMember, ...], partitions: int, copies: int) -> str:

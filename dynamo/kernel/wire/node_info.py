@@ -2,33 +2,15 @@
 
 import msgspec
 
+from dynamo.api.model import DiskSpace, Progress
 from dynamo.errors import PeerProtocolError
 from dynamo.kernel.events import NoticeReport
 from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.layout.host_disks import HostDisk
-from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.wire.commit_watermarks import MessageOrigin
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.kernel.wire.standing import Standing, Testimony
 from dynamo.kernel.wire.traffic import TrafficReport
-
-
-class DiskSpace(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Capacity and free space of a node's data file system, in bytes."""
-
-    size: int
-
-    free: int
-
-    id: str = ""
-    """Identifies the file system, so that nodes sharing one can be detected. Empty if unknown."""
-
-    bytes_per_day: int | None = None
-    """Growth rate of disk usage (`dynamo.ops.capacity.rules`), or None if unknown."""
-
-    inodes: int = 0
-    inodes_free: int = 0
-    """Free inodes, of which each chunk file needs one. 0 if the file system has no inode limit."""
 
 
 class SilentSeed(msgspec.Struct, frozen=True):

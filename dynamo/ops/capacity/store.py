@@ -9,13 +9,13 @@ from collections.abc import Callable
 import attrs
 from twisted.internet.defer import Deferred
 
+from dynamo.api.model import DiskSpace
 from dynamo.errors import Corrupt
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES, Disk
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space
 from dynamo.kernel.storage.facts import read_fact, write_fact
-from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.log import make_logger
 from dynamo.ops.capacity.rules import GrowthRate, UsageHistory, UsageSample
 

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 import attrs
 from twisted.internet.defer import Deferred
 
+from dynamo.api.cluster import BucketSizeJson, DisksJson, GrowthJson, RoomJson, RoomSampleJson
 from dynamo.errors import DynamoError
 from dynamo.kernel.coordinator.buckets.bucket_totals import BucketTotal, BucketTotalsCollector
 from dynamo.kernel.hosts import host_of, hosts_of
@@ -15,13 +16,6 @@ from dynamo.log import make_logger
 from dynamo.ops.capacity.quotas import rank_by_quota
 from dynamo.ops.capacity.rules import DAY_S, MemberDiskUsage, combine_capacity
 from dynamo.ops.capacity.store import UsageHistoryStore, usable_bytes
-from dynamo.ops.cluster.operator_json import (
-    BucketSizeJson,
-    DisksJson,
-    GrowthJson,
-    RoomJson,
-    RoomSampleJson,
-)
 from dynamo.ops.erasure_coding_forecasts import ErasureCodingForecaster
 from dynamo.runtime.checks import CheckRunner
 from dynamo.text.timestamps import timestamp

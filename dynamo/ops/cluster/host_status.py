@@ -4,11 +4,10 @@ from collections.abc import Iterable, Sequence
 
 import attrs
 
+from dynamo.api.model import DiskSpace, Progress
 from dynamo.kernel.hosts import host_of, members_by_host
 from dynamo.kernel.interfaces import MemberStatus
-from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import RingMember
-from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.kernel.wire.traffic import TrafficReport
 
 _LIVENESSES = ("alive", "suspect", "dead", "left")

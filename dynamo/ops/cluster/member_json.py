@@ -1,101 +1,21 @@
 """The JSON representation of nodes in `GET /v1/cluster` and `GET /v1/events`."""
 
 from collections.abc import Collection, Sequence
-from typing import Any, Literal
+from typing import Any
 
 import attrs
 import msgspec
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET
 
+from dynamo.api.cluster import DiskJson, MemberJson, ProcessJson
 from dynamo.kernel.hosts import member_name, process_index_of
-from dynamo.kernel.interfaces import Liveness, MemberStatus
+from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.ring.layout.host_disks import HostDisk
-from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.disk import PROBE_BYTES
-from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.capacity.store import usable_bytes
 from dynamo.ops.cluster.host_status import host_status
-from dynamo.rest.parameters import Timestamp
 from dynamo.text.timestamps import timestamp
-
-
-class ProcessJson(msgspec.Struct):
-    """A process of a node. Fields are null if it is down or does not report them."""
-
-    name: str
-    api: str
-    """The address for clients."""
-
-    cluster: str
-    """The address for other nodes."""
-
-    zone: str
-    weight: float
-    liveness: Liveness
-    role: Literal["joining", "active", "leaving"]
-    incarnation: int
-    """The SWIM incarnation number. It increases at each start and each refuted suspicion."""
-
-    objects: int
-    bytes: int
-    hints: int
-    """The number of hints held for other owners."""
-
-    last_heard: float | None
-    """Seconds since the member's last message. Null for the queried node."""
-
-    refill: Progress | None
-    """The progress of disk recovery, or null if none is running."""
-
-    version: str | None
-    started: Timestamp | None
-    disk: DiskSpace | None
-    s3: str | None
-    """The address for S3."""
-
-    partitions: int
-    requests_per_second: float | None
-    p99: float | None
-    """The p99 request latency in seconds."""
-
-    failed_last_hour: int | None
-    round_trip: float | None
-    """The round-trip time from the queried node in seconds. Null for that node itself."""
-
-    sync: float | None
-    """The typical disk sync latency in seconds."""
-
-
-class DiskJson(msgspec.Struct):
-    """A disk of a node."""
-
-    name: str
-    """The name of the process that serves the disk."""
-
-    folder: str | None
-    """The directory. Null if the node has lost its disk list and has not found this disk."""
-
-    state: Literal["well", "joining", "leaving", "restoring", "full", "away"]
-    fault: str | None
-    """Why the disk is unusable, such as "is read-only"."""
-
-    size: int
-    """The file system size in bytes or, while that is unknown, the size used for weighting."""
-
-    free: int | None
-    objects: int | None
-    partitions: int
-
-
-class MemberJson(ProcessJson):
-    """A node, with totals over its processes."""
-
-    processes: list[ProcessJson] | UnsetType = UNSET
-    """Present only for a multi-process node."""
-
-    disks: list[DiskJson] | UnsetType = UNSET
-    """Present only for a node with a disk list."""
 
 
 def host_json(processes: Sequence[MemberStatus], ring: Ring) -> MemberJson:

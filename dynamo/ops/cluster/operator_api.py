@@ -6,9 +6,10 @@ from functools import partial, reduce
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from dynamo.api import cluster as api
 from dynamo.config import Config
 from dynamo.errors import DynamoError
-from dynamo.http.errors import JSON, RETRY_AFTER, HttpResponse, json_response
+from dynamo.http.errors import JSON, RETRY_AFTER, HttpResponse
 from dynamo.http.request import Request
 from dynamo.http.route_description import ResponseSpec, describe
 from dynamo.http.shared_page import SharedPage
@@ -29,19 +30,6 @@ from dynamo.ops.change_progress import change_progress
 from dynamo.ops.cluster.addressee import NODE_HEADER, OTHER_NODE, require_addressee
 from dynamo.ops.cluster.host_status import group_by_host, host_status
 from dynamo.ops.cluster.member_json import host_json
-from dynamo.ops.cluster.operator_json import (
-    BackupAgeJson,
-    ClusterJson,
-    ComparedPartitionJson,
-    GossipJson,
-    HealthJson,
-    HeldVersionJson,
-    MemberEventJson,
-    PlacementJson,
-    RepairJson,
-    ReplicaJson,
-    RoomJson,
-)
 from dynamo.ops.cluster.ring_api import change_json
 from dynamo.ops.cluster.roster import (
     describe_isolation,
@@ -53,6 +41,7 @@ from dynamo.ops.health.readiness import ReadinessCheck
 from dynamo.ops.problems.self_check import ProblemSource
 from dynamo.ops.startup_log import security_warnings
 from dynamo.rest.permissions import permissions_of
+from dynamo.rest.serving import Reply, serve
 from dynamo.runtime.outcomes import gather_results
 from dynamo.text.timestamps import timestamp
 
@@ -91,27 +80,22 @@ class OperatorApi:
 
     app = ApiRoutes()
 
-    @app.route("/healthz", methods=["GET"])
-    @describe("Node", needs="greeting", balancing="repeat", responses={200: HealthJson})
-    def check_health(self, request: Request) -> HttpResponse:
-        """Check that the process is up."""
-        return json_response(HealthJson("up", node=self._visible_name(request)))
+    @serve(app, api.check_health, ignores_query=True)
+    @describe("Node", needs="greeting", balancing="repeat")
+    def check_health(self, request: Request) -> api.HealthJson:
+        return api.HealthJson("up", node=self._visible_name(request))
 
-    @app.route("/readyz", methods=["GET"])
+    @serve(app, api.check_readiness, ignores_query=True)
     @describe(
         "Node",
         needs="greeting",
         balancing="repeat",
-        responses={
-            200: HealthJson,
-            503: ResponseSpec(HealthJson, "The node cannot serve clients now."),
-        },
+        responses={503: ResponseSpec(api.HealthJson, "The node cannot serve clients now.")},
     )
-    async def check_readiness(self, request: Request) -> HttpResponse:
-        """Check that the node can serve clients."""
+    async def check_readiness(self, request: Request) -> api.HealthJson | Reply[api.HealthJson]:
         problem = self.self_check.host_readiness_problem()
         is_ready = problem is None or await self._readiness.check()
-        health = HealthJson("ready", node=self._visible_name(request))
+        health = api.HealthJson("ready", node=self._visible_name(request))
         # Failing buckets do not change the status, or a balancer would drop all nodes at once.
         buckets = self.self_check.redundancy.unavailable_buckets()
         if self.view.joined and any(buckets.values()):
@@ -122,14 +106,14 @@ class OperatorApi:
                 }
         health.failed_checks = sorted(self.self_check.checks.errors) or UNSET
         if problem is None:
-            return json_response(health)
+            return health
         health.problem = problem.code
         if request.access.kind != "nobody":
             health.detail = problem.says
         if is_ready:
-            return json_response(health)
+            return health
         health.status = "not ready"
-        return json_response(health, 503, [RETRY_AFTER])
+        return Reply(health, [RETRY_AFTER], status=503)
 
     def _visible_name(self, request: Request) -> str | UnsetType:
         """Return the node's name, unless the client is unauthenticated."""
@@ -150,35 +134,21 @@ class OperatorApi:
         )
         return HttpResponse(200, METRICS_HEADERS, await self.self_check.processes.metrics_page())
 
-    @app.route("/v1/room", methods=["GET"])
-    @describe(
-        "Cluster",
-        needs="observe",
-        balancing="repeat",
-        headers=MAX_AGE_HEADER,
-        responses={200: RoomJson},
-    )
-    async def get_room(self, request: Request) -> HttpResponse:
-        """Get the used and free capacity, the largest buckets, and a forecast."""
-        return json_response(await self._capacity.get(read_max_age(request)))
+    @serve(app, api.get_room, ignores_query=True)
+    @describe("Cluster", needs="observe", balancing="repeat", headers=MAX_AGE_HEADER)
+    async def get_room(self, request: Request) -> api.RoomJson:
+        return await self._capacity.get(read_max_age(request))
 
-    @app.route("/v1/cluster", methods=["GET"])
-    @describe(
-        "Cluster",
-        needs="observe",
-        balancing="repeat",
-        headers=MAX_AGE_HEADER,
-        responses={200: ClusterJson},
-    )
-    async def get_cluster(self, request: Request) -> HttpResponse:
-        """Get all known nodes, and the ring change in progress."""
+    @serve(app, api.get_cluster, ignores_query=True)
+    @describe("Cluster", needs="observe", balancing="repeat", headers=MAX_AGE_HEADER)
+    async def get_cluster(self, request: Request) -> api.ClusterJson:
         await self._handshakes.get(read_max_age(request))
         ring = self.view.ring
         hosts = group_by_host(self.view.members())
         evicted_hosts = group_by_host(read_evicted_statuses(self.view))
         changes = self.kernel.cluster.ring_changes
         progress = change_progress(self.kernel)
-        cluster_json = ClusterJson(
+        cluster_json = api.ClusterJson(
             cluster=self.kernel.settings.cluster.name,
             node=host_of(self.view.name),
             process=self.view.name,
@@ -200,7 +170,7 @@ class OperatorApi:
             paused_transfers=progress.paused,
             evicted_down_since={host: self._find_down_time(host) for host in evicted_hosts},
         )
-        return json_response(cluster_json)
+        return cluster_json
 
     def _find_down_time(self, host: str) -> str:
         env = self.kernel.env
@@ -209,18 +179,18 @@ class OperatorApi:
         )
         return timestamp(int((env.wall_clock() - downtime_s) * 1000))
 
-    def _last_backup(self) -> BackupAgeJson | None:
+    def _last_backup(self) -> api.BackupAgeJson | None:
         if (backup := read_last_backup(self.kernel.storage.buckets.get(LAST_BACKUP))) is None:
             return None
         age_s = backup.age_s(self.kernel.coordinator.wall_ms())
-        return BackupAgeJson(
+        return api.BackupAgeJson(
             timestamp(backup.time_ms), age_s, backup.pruning_blocked, backup.excluded
         )
 
-    def _gossip_json(self) -> GossipJson:
+    def _gossip_json(self) -> api.GossipJson:
         view = self.view
         gossip = self.view.gossip
-        return GossipJson(
+        return api.GossipJson(
             health_score=gossip.swim.health_score,
             suspected=view.suspected_members(),
             packets={
@@ -231,24 +201,18 @@ class OperatorApi:
             dropped=dict(gossip.dropped),
             counts=gossip.swim.counters,
             events=[
-                MemberEventJson(
+                api.MemberEventJson(
                     timestamp(int(event.at * 1000)), event.member, event.event, event.cause
                 )
                 for event in view.gossip_host.events
             ],
         )
 
-    @app.route("/v1/repair", methods=["GET"])
+    @serve(app, api.get_repair, ignores_query=True)
     @describe(
-        "Node",
-        needs="observe",
-        balancing="repeat",
-        headers=NODE_HEADER,
-        responses={200: RepairJson},
-        errors=(OTHER_NODE,),
+        "Node", needs="observe", balancing="repeat", headers=NODE_HEADER, errors=(OTHER_NODE,)
     )
     async def get_repair(self, request: Request) -> HttpResponse:
-        """Get the time at which each partition was last in sync on all its owners."""
         require_addressee(request, self.view.name)
         parts = (await self.self_check.processes.query_all("repair")).values()
         body = b'{"partitions":[%b]}' % b",".join(filter(None, parts))
@@ -260,16 +224,15 @@ class OperatorApi:
         for report in self.kernel.background.anti_entropy.iter_reports():
             owners = hosts_of(report["owners"])
             last_equal = _format_timestamp(report["last_equal"])
-            partition_json = ComparedPartitionJson(
+            partition_json = api.ComparedPartitionJson(
                 report["id"], owners, last_equal, report["differing"]
             )
             yield separator + msgspec.json.encode(partition_json)
             separator = b","
 
-    @app.route("/v1/ring/<bucket>/<rest:key>", methods=["GET"])
-    @describe("Cluster", needs="read", balancing="repeat", responses={200: PlacementJson})
-    async def locate_file(self, request: Request, bucket: str, key: str) -> HttpResponse:
-        """Get the owners of a file, and the siblings that each node holds."""
+    @serve(app, api.locate_file, ignores_query=True)
+    @describe("Cluster", needs="read", balancing="repeat")
+    async def locate_file(self, request: Request, bucket: str, key: str) -> api.PlacementJson:
         name = decode_bucket(bucket)
         file = decode_key(key)
         coordinator = self.kernel.coordinator
@@ -302,13 +265,13 @@ class OperatorApi:
         damaged_hosts = hosts_of(
             name for location in locations for name in location.damaged_members
         )
-        placement = PlacementJson(
+        placement = api.PlacementJson(
             self.view.ring.partition(*record_id), owners, stand_ins, replicas, damaged_hosts
         )
         placement.state = min(
             locations, key=lambda location: (location.spare >= 0, location.spare - location.target)
         ).state
-        return json_response(placement)
+        return placement
 
 
 def _format_timestamp(seconds: float | None) -> str | None:
@@ -327,14 +290,14 @@ def _host_replica_json(
     replies: Mapping[str, InspectReply | Exception],
     actor_names: Mapping[str, str],
     is_latest: bool,
-) -> ReplicaJson:
+) -> api.ReplicaJson:
     """Return a host's replica of a key, or the error from querying it.
 
     `replies` covers all queried members. `actor_names` maps actors to display names.
     """
     host_replies = {name: reply for name, reply in replies.items() if host_of(name) == host}
     liveness = host_status(processes).liveness if processes else "dead"
-    replica_json = ReplicaJson(name=host, liveness=liveness)
+    replica_json = api.ReplicaJson(name=host, liveness=liveness)
     if len(processes) > 1:
         replica_json.processes = list(host_replies)
     if good_replies := [
@@ -357,9 +320,9 @@ def _host_replica_json(
     return replica_json
 
 
-def _versions_json(record: Record, actor_names: Mapping[str, str]) -> list[HeldVersionJson]:
+def _versions_json(record: Record, actor_names: Mapping[str, str]) -> list[api.HeldVersionJson]:
     return [
-        HeldVersionJson(
+        api.HeldVersionJson(
             id=version.id,
             clock={actor_names[version.actor]: version.counter},
             modified=timestamp(wall_ms_of(version.stamp)),

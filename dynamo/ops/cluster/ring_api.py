@@ -8,13 +8,14 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from math import inf
 from shlex import quote
-from typing import Any, Literal
+from typing import Any
 
 import attrs
 import msgspec
-from msgspec import UNSET, UnsetType
+from msgspec import UNSET
 from twisted.internet.defer import Deferred
 
+from dynamo.api import ring as api
 from dynamo.errors import (
     BadRequest,
     NoSuchMember,
@@ -23,9 +24,8 @@ from dynamo.errors import (
     TooFewVotes,
     marking_rejections,
 )
-from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import AuditNote, Request
-from dynamo.http.route_description import ParameterTypes, describe, documented
+from dynamo.http.route_description import describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.client_disconnects import require_client
 from dynamo.kernel.hosts import host_of, hosts_of, members_by_host
@@ -43,8 +43,7 @@ from dynamo.kernel.ring.layout.change_plan import (
     estimate_change,
     members_after,
 )
-from dynamo.kernel.ring.layout.data_requirements import Moving
-from dynamo.kernel.ring.layout.layout import Layout, Stage
+from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.ops.capacity.fit import DiskForecast, warn_of_shortage
 from dynamo.ops.capacity.plans import SpacePlanner
@@ -54,8 +53,7 @@ from dynamo.ops.erasure_coding_forecasts import (
     ErasureCodingForecaster,
     FragmentMoveEstimate,
 )
-from dynamo.rest.json_body import read_json
-from dynamo.rest.parameters import parse_bounded_int, read_query
+from dynamo.rest.serving import serve
 from dynamo.runtime.worker_threads import Executor
 from dynamo.text.phrases import format_names
 
@@ -65,7 +63,6 @@ ASSUMED_RATES = ReceiveRates(2000, 32 * 1024 * 1024)
 CHANGES: tuple[ChangeKind, ...] = ("join", "leave", "remove", "weight", "zone")
 MOVES_LISTED = 1000
 """The default `limit` on the moves listed in a plan."""
-MOVES_LISTED_MAX = 2**20 * 16
 NEWCOMER = RingMember("newcomer", zone="z1", weight=1.0)
 """The default zone and weight for planning the join of a node that has not announced itself."""
 
@@ -76,160 +73,19 @@ NO_MAJORITY = (
 
 _DECIMAL = re.compile(r"[0-9]{1,9}(\.[0-9]{1,30})?")
 
-PARAMETERS: ParameterTypes = {
-    "join": documented(str, "The name of a node that would join.", min_length=1),
-    "leave": documented(str, "The name of a node that would leave.", min_length=1),
-    "remove": documented(
-        str, "The dead nodes that would be removed, separated by commas.", min_length=1
-    ),
-    "weight": documented(str, "`NAME:2` for a new weight. With `join`, only the number."),
-    "zone": documented(str, "`NAME:z2` for a new zone. With `join`, only the zone."),
-    "limit": documented(
-        int, "The maximum number of moves to list. Defaults to 1000.", ge=1, le=MOVES_LISTED_MAX
-    ),
-}
 _REFUSED = OperationRefused(
     "change_under_way",
     ("Another ring change must finish first. Other reasons have their own codes."),
 )
 
 
-class _LeaveJson(msgspec.Struct, forbid_unknown_fields=True):
-    cancel: bool = False
-    """Cancel the decommissioning."""
-
-    force: bool = False
-    """Proceed even if fewer nodes than replicas would remain."""
-
-
-class _RemoveJson(msgspec.Struct, forbid_unknown_fields=True):
-    name: str | UnsetType = UNSET
-    names: list[str] | UnsetType = UNSET
-    """Several dead nodes, instead of `name`."""
-
-    force: bool = False
-    """Proceed even if fewer nodes than replicas would remain."""
-
-    accept_loss: bool = False
-    """Proceed even if the nodes may hold the last replica of some files."""
-
-    def list_hosts(self) -> list[str]:
-        """Return the distinct nodes to remove, or raise `BadRequest`."""
-        if self.name is not UNSET and self.names is UNSET:
-            return [self.name]
-        if self.name is UNSET and self.names:
-            return list(dict.fromkeys(self.names))
-        raise BadRequest("bad_body", "Specify either name, or a list of at least one in names.")
-
-
-class _StartedChangeJson(msgspec.Struct):
-    """The change has begun. `/v1/cluster` shows its progress."""
-
-    status: Literal["Success"]
-    node: str
-    layout: int
-    stage: Stage
-    detail: str
-
-
-class RingChangeJson(msgspec.Struct):
-    """A ring change in progress."""
-
-    layout: int
-    stage: Stage
-    joining: list[str]
-    leaving: list[str]
-    regrouping: list[str]
-    """Nodes without a disk list whose number of processes is changing."""
-
-    waits_for: list[str]
-    """What the change is waiting for."""
-
-    missing: list[str]
-    """Down nodes that block the change."""
-
-    transfers: list[Moving]
-    partitions_left: int
-    bytes: int
-    """Bytes copied so far."""
-
-    seconds_left: float | None
-    records_verified: int
-    """Records of leaving nodes that the new owners have verified. This follows the copying."""
-
-    records_left: int
-    """An estimate of the records that remain to be verified. 0 until the verification begins."""
-
-    restart_reason: str
-    """Why the verification has last started over. Empty if it has not."""
-
-    partitions_total: int
-    """The partitions to copy, with those that are done. 0 in the stage `going`."""
-
-    paused: list[str]
-    """Nodes that block the change because their task `transfer` is paused."""
-
-
-class _MoveJson(msgspec.Struct, rename={"source": "from", "target": "to"}):
-    partition: int
-    source: str | None
-    """None if no owner is up."""
-
-    target: str
-    bytes: int
-
-
-class _RingVersionsJson(msgspec.Struct):
-    now: str
-    then: str
-
-
-class _PlanJson(msgspec.Struct):
-    """The estimated cost of a ring change."""
-
-    moves: list[_MoveJson]
-    more: int
-    """The number of moves omitted from `moves`."""
-
-    bytes: int
-    lowest_copies: int
-    """The lowest replica count of any partition before, during or after the change."""
-
-    seconds: float
-    moved_share: float
-    """The fraction of all replicas that moves."""
-
-    ideal_share: float
-    """The theoretical minimum of `moved_share`."""
-
-    moved_to_ideal: float | None
-    ring_version: _RingVersionsJson
-    why_not: str | None
-    """Why the change would currently be rejected."""
-
-    fragment_bytes: int
-    """The part of `bytes` that consists of erasure coding fragments, which `moves` omits."""
-
-    fragments_fit: bool
-    """False if a disk lacks free space for its new fragments."""
-
-    notes: list[str]
-    """The effects on erasure-coded files, which `lowest_copies` does not cover."""
-
-    warnings: list[str]
-    """Risks and obstacles, such as those for erasure-coded files."""
-
-    fits: bool | None = None
-    """False if a disk would keep too little space for uploads. Null if a disk is unknown."""
-
-    shortage: str | UnsetType = UNSET
-    """The entry of `warnings` that says why the data does not fit."""
-
-    loss: str | None = None
-    """Describes the files that a removal may lose. If set, the removal needs `accept_loss`."""
-
-    missing_votes: str | UnsetType = UNSET
-    """If set, members that are down prevent this leave or removal. It includes the remedy."""
+def _list_hosts(removal: api.RemoveJson) -> list[str]:
+    """Return the distinct nodes to remove, or raise `BadRequest`."""
+    if removal.name is not UNSET and removal.names is UNSET:
+        return [removal.name]
+    if removal.name is UNSET and removal.names:
+        return list(dict.fromkeys(removal.names))
+    raise BadRequest("bad_body", "Specify either name, or a list of at least one in names.")
 
 
 @attrs.define(eq=False, repr=False)
@@ -260,23 +116,19 @@ class RingApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/ring/plan", methods=["GET"])
+    @serve(app, api.plan_change)
     @describe(
         "Cluster",
         balancing="slow",
-        query=PARAMETERS,
-        responses={200: _PlanJson},
         errors=(
             NoSuchMember,
             OperationRefused("already_member", "The node is in the ring already."),
             OperationRefused("evicted", "The node is evicted, and has no share to change."),
         ),
     )
-    async def plan_change(self, request: Request) -> HttpResponse:
-        """Estimate how much data a ring change would move. Specify exactly one change."""
-        params = read_query(request, PARAMETERS)
-        change = parse_ring_change(params)
-        limit = parse_bounded_int("limit", params.get("limit", str(MOVES_LISTED)), MOVES_LISTED_MAX)
+    async def plan_change(self, request: Request, query: api.PlanQuery) -> api.PlanJson:
+        change = parse_ring_change(query)
+        limit = query.get("limit", MOVES_LISTED)
         await self.view.refresh()
         forecast = await self.codes.forecast()
         coded_files = forecast or ErasureCodingForecast()
@@ -300,7 +152,7 @@ class RingApi:
         bytes_by_copies = self.bytes_by_copies()
         refusal = self._find_refusal(change, layout, livenesses)
 
-        def compute() -> _PlanJson:
+        def compute() -> api.PlanJson:
             change_plan = estimate_change(
                 ring,
                 next_members,
@@ -320,9 +172,9 @@ class RingApi:
                 _add_fit(plan_json, change, disks)
             return plan_json
 
-        return json_response(await self._add_obstacles(await self._compute_plan(compute), change))
+        return await self._add_obstacles(await self._compute_plan(compute), change)
 
-    async def _add_obstacles(self, plan_json: _PlanJson, change: RingChange) -> _PlanJson:
+    async def _add_obstacles(self, plan_json: api.PlanJson, change: RingChange) -> api.PlanJson:
         if change.kind == "remove":
             plan_json.loss = await self._describe_loss(change.hosts) or None
         if change.kind == "remove" or change.kind == "leave":
@@ -330,18 +182,9 @@ class RingApi:
             plan_json.missing_votes = votes or UNSET
         return plan_json
 
-    @app.route("/v1/cluster/leave", methods=["POST"])
-    @describe(
-        "Cluster",
-        balancing="once",
-        headers=NODE_HEADER,
-        body=_LeaveJson,
-        responses={202: _StartedChangeJson},
-        errors=(NoSuchMember, _REFUSED),
-    )
-    async def leave_cluster(self, request: Request) -> HttpResponse:
-        """Start or cancel the decommissioning of this node."""
-        body = await read_json(request, _LeaveJson)
+    @serve(app, api.leave_cluster)
+    @describe("Cluster", balancing="once", headers=NODE_HEADER, errors=(NoSuchMember, _REFUSED))
+    async def leave_cluster(self, request: Request, body: api.LeaveJson) -> api.StartedChangeJson:
         require_addressee(request, self.view.name)
         if body.cancel and body.force:
             raise BadRequest("bad_body", "Specify either cancel or force, not both.")
@@ -357,18 +200,10 @@ class RingApi:
             f"{name} serves until the other members have copied its data, and then leaves the ring",
         )
 
-    @app.route("/v1/cluster/remove", methods=["POST"])
-    @describe(
-        "Cluster",
-        balancing="once",
-        body=_RemoveJson,
-        responses={202: _StartedChangeJson},
-        errors=(NoSuchMember, _REFUSED),
-    )
-    async def remove_member(self, request: Request) -> HttpResponse:
-        """Start removing dead nodes from the ring."""
-        body = await read_json(request, _RemoveJson)
-        hosts = body.list_hosts()
+    @serve(app, api.remove_member)
+    @describe("Cluster", balancing="once", errors=(NoSuchMember, _REFUSED))
+    async def remove_member(self, request: Request, body: api.RemoveJson) -> api.StartedChangeJson:
+        hosts = _list_hosts(body)
         request.audit_note = AuditNote.for_target(
             ", ".join(hosts), force=body.force, accept_loss=body.accept_loss
         )
@@ -437,7 +272,7 @@ class RingApi:
         require_client(request.check_client_left)
         return self.ring_changes
 
-    async def _start(self, change: Awaitable[Layout], summary: str) -> HttpResponse:
+    async def _start(self, change: Awaitable[Layout], summary: str) -> api.StartedChangeJson:
         """Wait until a ring change has started, and return the response.
 
         If another change is running, raise `OperationRefused` with its status and estimated end.
@@ -454,10 +289,12 @@ class RingApi:
             ) from None
         detail = f"{summary}. GET /v1/cluster shows the progress under `change`."
         node = host_of(self.view.name)
-        started_change = _StartedChangeJson("Success", node, layout.version, layout.stage, detail)
-        return json_response(started_change, 202)
+        started_change = api.StartedChangeJson(
+            "Success", node, layout.version, layout.stage, detail
+        )
+        return started_change
 
-    async def _compute_plan(self, work: Callable[[], _PlanJson]) -> _PlanJson:
+    async def _compute_plan(self, work: Callable[[], api.PlanJson]) -> api.PlanJson:
         """Compute a plan in a thread. Raise `Overloaded` if another is being computed.
 
         The computation cannot be cancelled, so it holds the slot even if its client disconnects.
@@ -465,18 +302,18 @@ class RingApi:
         if self._is_planning:
             raise Overloaded("queue for ring plans")
         self._is_planning = True
-        plan_ready: Deferred[_PlanJson] = Deferred()
+        plan_ready: Deferred[api.PlanJson] = Deferred()
         self.in_thread(work).addBoth(self._finish_plan, plan_ready)
         return await plan_ready
 
-    def _finish_plan(self, result: Any, plan_ready: Deferred[_PlanJson]) -> None:
+    def _finish_plan(self, result: Any, plan_ready: Deferred[api.PlanJson]) -> None:
         self._is_planning = False
         plan_ready.callback(result)
 
 
 def change_json(
     view: ClusterView, ring_changes: HostRemovalService, progress: RingChangeStatus
-) -> RingChangeJson | None:
+) -> api.RingChangeJson | None:
     """Return the JSON for the ring change in progress, or None."""
     layout = layout_of(view)
     if layout.stage == "steady":
@@ -489,7 +326,7 @@ def change_json(
     missing_hosts = hosts_of(ring_changes.layouts.missing_members())
     is_any_down = not all(view.is_healthy(name) for name in ring_changes.layouts.missing_members())
     hosts_with_disks = {host_of(member.name) for member in layout.next_members if member.size}
-    return RingChangeJson(
+    return api.RingChangeJson(
         layout=layout.version,
         stage=layout.stage,
         joining=[host for host in next_hosts if host not in previous_hosts],
@@ -528,7 +365,7 @@ def _describe_eviction(name: str) -> str:
     )
 
 
-def _describe_wait(change: RingChangeJson | None) -> str:
+def _describe_wait(change: api.RingChangeJson | None) -> str:
     """Describe what a ring change is waiting for, and its estimated end."""
     if change is None:
         return ""
@@ -543,7 +380,7 @@ def layout_of(view: ClusterView) -> Layout:
     return view.layout if view.layout.version else Layout(members=view.ring.members)
 
 
-def parse_ring_change(params: Mapping[str, str]) -> RingChange:
+def parse_ring_change(params: api.PlanQuery) -> RingChange:
     """Parse query parameters into exactly one ring change, or raise `BadRequest`.
 
     With `join`, `zone` and `weight` describe the joining node instead of being separate changes.
@@ -558,7 +395,7 @@ def parse_ring_change(params: Mapping[str, str]) -> RingChange:
             f"There is {amount} to plan. Send exactly one of {', '.join(CHANGES)}."
         )
     kind = kinds[0]
-    name = params[kind]
+    name = str(params.get(kind))
     zone = params.get("zone")
     weight = params.get("weight")
     if not is_join and kind in ("weight", "zone"):
@@ -631,14 +468,14 @@ def _plan_json(
     refusal: str | None,
     fragments: FragmentMoveEstimate,
     rates: ReceiveRates,
-) -> _PlanJson:
+) -> api.PlanJson:
     ratio = change_plan.ratio
     warnings = list(fragments.warnings)
     if change_plan.lacks_majority and change.kind != "remove":
         warnings.append(NO_MAJORITY)
-    return _PlanJson(
+    return api.PlanJson(
         moves=[
-            _MoveJson(m.partition, m.source and host_of(m.source), host_of(m.target), m.bytes)
+            api.MoveJson(m.partition, m.source and host_of(m.source), host_of(m.target), m.bytes)
             for m in change_plan.moves
         ],
         more=change_plan.moved - len(change_plan.moves),
@@ -648,7 +485,7 @@ def _plan_json(
         moved_share=round(change_plan.moved_share, 6),
         ideal_share=round(change_plan.ideal_share, 6),
         moved_to_ideal=None if ratio is None else round(ratio, 3),
-        ring_version=_RingVersionsJson(change_plan.now, change_plan.then),
+        ring_version=api.RingVersionsJson(change_plan.now, change_plan.then),
         why_not=refusal,
         fragment_bytes=fragments.bytes,
         fragments_fit=fragments.fit,
@@ -657,7 +494,7 @@ def _plan_json(
     )
 
 
-def _add_fit(plan_json: _PlanJson, change: RingChange, disks: Sequence[DiskForecast]) -> None:
+def _add_fit(plan_json: api.PlanJson, change: RingChange, disks: Sequence[DiskForecast]) -> None:
     alternative = ""
     if change.kind == "remove":
         command = f"`dynamo ring replace {quote(change.name)}`"

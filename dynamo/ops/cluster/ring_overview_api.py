@@ -10,6 +10,7 @@ from hashlib import blake2b
 import msgspec
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.api import ring as api
 from dynamo.http.errors import JSON, HttpResponse
 from dynamo.http.request import Request
 from dynamo.http.route_description import ResponseSpec, describe
@@ -19,29 +20,10 @@ from dynamo.kernel.hosts import host_of
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.ring.ring import Ring
 from dynamo.rest.conditional_requests import is_not_modified
-from dynamo.rest.parameters import (
-    ETAG_HEADER,
-    IF_NONE_MATCH_HEADER,
-    NO_PARAMETERS,
-    NOT_MODIFIED,
-    read_query,
-)
+from dynamo.rest.parameters import ETAG_HEADER, IF_NONE_MATCH_HEADER, NOT_MODIFIED
+from dynamo.rest.serving import serve
 
 ROWS_MAX = 1024
-
-
-class _RingOverviewJson(msgspec.Struct):
-    """The owners of the partitions. In a large ring, each row stands for several partitions."""
-
-    version: str
-    partitions: int
-    copies: int
-    members: list[str]
-    owners: list[list[int]]
-    """For each partition, the positions of its owners in `members`."""
-
-    next_owners: list[list[int]] | None
-    """The value of `owners` after the current ring change, or null without a change."""
 
 
 class RingOverviewApi:
@@ -55,17 +37,15 @@ class RingOverviewApi:
         self._cached_response = ("", b"")
         """The ETag and body of the cached response."""
 
-    @app.route("/v1/ring", methods=["GET"])
+    @serve(app, api.get_ring)
     @describe(
         "Cluster",
         needs="observe",
         balancing="repeat",
         headers=IF_NONE_MATCH_HEADER,
-        responses={200: ResponseSpec(_RingOverviewJson, headers=ETAG_HEADER), 304: NOT_MODIFIED},
+        responses={200: ResponseSpec(headers=ETAG_HEADER), 304: NOT_MODIFIED},
     )
     async def get_ring(self, request: Request) -> HttpResponse:
-        """Get the owners of each partition."""
-        read_query(request, NO_PARAMETERS)
         if self._cached_response[0] != self._etag(*self._ring_state()):
             await self._page.get()
         etag, body = self._cached_response
@@ -107,7 +87,7 @@ class RingOverviewApi:
             for m in known_ring.members
         }
         positions = {name: position for position, name in enumerate(sorted(names))}
-        overview = _RingOverviewJson(
+        overview = api.RingOverviewJson(
             version=ring.version,
             partitions=ring.partitions,
             copies=ring.copies,

@@ -3,45 +3,17 @@
 from hashlib import blake2b
 
 import attrs
-import msgspec
 
+from dynamo.api import ring as api
 from dynamo.errors import AccessDenied
-from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import ParameterTypes, describe, documented
+from dynamo.http.route_description import describe
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.interfaces import ClusterView, MemberStatus
 from dynamo.kernel.model.names import decode_bucket
 from dynamo.kernel.ring.ring import Ring
-from dynamo.rest.parameters import read_query
-
-PARAMETERS: ParameterTypes = {
-    "known": documented(
-        str, "The `version` of an earlier response. If it is current, `owners` is null."
-    )
-}
-
-
-class _BucketRingJson(msgspec.Struct):
-    """The owners of a bucket's files, and their addresses."""
-
-    cluster_id: str
-    """Differs between clusters, even if they have the same name."""
-
-    bucket_id: str
-    """Hexadecimal bytes. A file's partition is the leading bits of the 8-byte BLAKE2b hash of these
-    bytes followed by its key in UTF-8."""
-
-    n: int
-    """The bucket's number of replicas. Only the first `n` entries of a row of `owners` apply."""
-
-    addresses: list[str | None]
-    """The API address of each ring member, or null if clients should avoid it at present."""
-
-    version: str
-    owners: list[list[int]] | None
-    """For each partition, the positions of its owners in `addresses`."""
+from dynamo.rest.serving import NO_STORE, Reply, serve
 
 
 def read_cluster_id(view: ClusterView) -> str:
@@ -64,28 +36,20 @@ class RoutingApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/buckets/<bucket>/ring", methods=["GET"])
-    @describe(
-        "Buckets",
-        needs="see bucket",
-        balancing="repeat",
-        query=PARAMETERS,
-        responses={200: _BucketRingJson},
-    )
-    async def get_bucket_ring(self, request: Request, bucket: str) -> HttpResponse:
-        """Get the owners of a bucket's partitions, for partition-aware clients.
-
-        Any node serves any request, so an outdated response costs only an additional hop.
-        """
+    @serve(app, api.get_bucket_ring)
+    @describe("Buckets", needs="see bucket", balancing="repeat")
+    async def get_bucket_ring(
+        self, request: Request, bucket: str, query: api.BucketRingQuery
+    ) -> Reply[api.BucketRingJson]:
         if request.access.kind == "nobody":  # Even a public bucket does not reveal addresses.
             raise AccessDenied("no_credentials", "You need an access key to see the ring.")
-        known_version = read_query(request, PARAMETERS).get("known")
+        known_version = query.get("known")
         bucket_record = await self.coordinator.find_bucket(decode_bucket(bucket))
         ring = self.view.ring
         addresses = {
             member.name: member.api for member in self.view.members() if self._is_serving(member)
         }
-        bucket_ring = _BucketRingJson(
+        bucket_ring = api.BucketRingJson(
             cluster_id=_hash_id(self.view.layout.birth),
             bucket_id=bucket_record.bucket_id.hex(),
             n=bucket_record.properties.n or ring.copies,
@@ -93,7 +57,7 @@ class RoutingApi:
             version=ring.version,
             owners=None if known_version == ring.version else self._list_owners(ring),
         )
-        return json_response(bucket_ring, headers=[(b"Cache-Control", b"no-store")])
+        return Reply(bucket_ring, NO_STORE)
 
     def _is_serving(self, member: MemberStatus) -> bool:
         is_complete = member.role == "active" and member.refill is None

@@ -1,20 +1,13 @@
 """Sends a request to all live members, and reports which members did not reply and why."""
 
-import msgspec
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.api.fields import SilentNode
 from dynamo.errors import DynamoError, PeerFault
 from dynamo.kernel.interfaces import ClusterView
 from dynamo.kernel.replica.fan_out import query_members
 from dynamo.kernel.wire.message import PeerReply, PeerRequest
 from dynamo.ops.cluster.roster import describe_absence, list_all_members
-
-
-class SilentNode(msgspec.Struct, frozen=True):
-    """A node or process whose results are missing from the response."""
-
-    node: str
-    why: str
 
 
 def estimate_reply_count(view: ClusterView) -> int:

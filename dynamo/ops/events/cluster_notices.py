@@ -9,6 +9,7 @@ from functools import partial
 import msgspec
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.api.events import NoticeJson
 from dynamo.kernel.events import NoticeReport, sole_replicas_lost
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.membership.membership import Membership
@@ -17,7 +18,6 @@ from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.ops.cluster.host_status import host_statuses
 from dynamo.ops.events.deduplication import NoticeDeduplicator
 from dynamo.ops.events.event_log import EventLog
-from dynamo.ops.events.events_api import NoticeJson
 from dynamo.ops.events.ring_notices import RingChangeNotifier
 from dynamo.text.timestamps import timestamp
 

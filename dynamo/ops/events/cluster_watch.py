@@ -12,12 +12,13 @@ import attrs
 import msgspec
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.api.cluster import MemberJson
 from dynamo.kernel.hosts import host_of, members_by_host
 from dynamo.kernel.interfaces import MemberStatus
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.ops.cluster.host_status import group_by_host
-from dynamo.ops.cluster.member_json import MemberJson, host_json, traffic_json
+from dynamo.ops.cluster.member_json import host_json, traffic_json
 from dynamo.ops.events.event_log import EventLog
 from dynamo.ops.health.api import HealthApi
 from dynamo.ops.problems.api import HostProblemProvider, problems_json

@@ -2,10 +2,10 @@
 
 import re
 
-from dynamo.bounds import BoundedMap
+from dynamo.api.limits import NOTICES_MAX
+from dynamo.common.bounds import BoundedMap
 from dynamo.kernel.events import DEDUPLICATION_S, NoticeReport
 from dynamo.kernel.hosts import host_of
-from dynamo.ops.events.event_log import NOTICES_MAX
 
 _QUANTITY = re.compile(r"[\d.,]+ (s|min|hours?|days?|bytes?|[kMGT]B)\b")
 

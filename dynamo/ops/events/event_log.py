@@ -9,8 +9,7 @@ from collections import deque
 
 import attrs
 
-NOTICES_MAX = 1000
-"""The number of notices retained."""
+from dynamo.api.limits import NOTICES_MAX
 
 
 @attrs.frozen

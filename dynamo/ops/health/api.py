@@ -1,22 +1,21 @@
 """The route `/v1/cluster/health`."""
 
 from collections.abc import Callable, Iterable
-from typing import Literal
 
 import attrs
 import msgspec
 
-from dynamo.http.errors import HttpResponse, json_response
+from dynamo.api import problems as api
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.shared_result import MAX_AGE_HEADER, read_max_age
 from dynamo.http.site import ApiRoutes
 from dynamo.kernel.hosts import host_of
 from dynamo.ops.health.messages import HealthReply
-from dynamo.ops.health.service import HealthCollector, MissingReason, Reports
-from dynamo.ops.problems.api import BaseProblemJson, problem_json
-from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, TimedProblem
-from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.ops.health.service import HealthCollector, Reports
+from dynamo.ops.problems.api import problem_json
+from dynamo.ops.problems.rules.snapshot import TimedProblem
+from dynamo.rest.serving import serve
 from dynamo.text.problem_reports import (
     Json,
     add_up_orphans,
@@ -25,32 +24,6 @@ from dynamo.text.problem_reports import (
     rank_severity,
 )
 from dynamo.text.timestamps import timestamp
-
-
-class _NodeProblemJson(BaseProblemJson):
-    node: str
-    """The node that reports the problem."""
-
-
-class _NodeHealthJson(msgspec.Struct):
-    """What a node that is up has reported."""
-
-    name: str
-    state: Literal["ready", "not_ready", MissingReason]
-    """In the last three states, its health is unknown: it has not responded in time, the request
-    has failed, or it has not been asked yet."""
-
-    reason: str = ""
-    """Why it is not ready. That includes a full or read-only disk, even if `/readyz` passes."""
-
-
-class ClusterHealthJson(msgspec.Struct):
-    """The problems of all nodes, the worst first, and the redundancy as in `/v1/problems`."""
-
-    problems: list[_NodeProblemJson]
-    partitions: Partitions
-    tolerance: FailureTolerance | None
-    nodes: list[_NodeHealthJson]
 
 
 @attrs.define(eq=False, repr=False)
@@ -63,27 +36,19 @@ class HealthApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/cluster/health", methods=["GET"])
-    @describe(
-        "Cluster",
-        needs="observe",
-        balancing="repeat",
-        headers=MAX_AGE_HEADER,
-        responses={200: ClusterHealthJson},
-    )
-    async def get_cluster_health(self, request: Request) -> HttpResponse:
-        """Ask all nodes, and list their problems and their readiness."""
-        read_query(request, NO_PARAMETERS)
+    @serve(app, api.get_cluster_health)
+    @describe("Cluster", needs="observe", balancing="repeat", headers=MAX_AGE_HEADER)
+    async def get_cluster_health(self, request: Request) -> api.ClusterHealthJson:
         reports = await self.collector.refresh(read_max_age(request))
-        return json_response(self._build_verdict(self.collector.host_problems.latest(), reports))
+        return self._build_verdict(self.collector.host_problems.latest(), reports)
 
-    def poll(self, own_problems: list[TimedProblem]) -> ClusterHealthJson:
+    def poll(self, own_problems: list[TimedProblem]) -> api.ClusterHealthJson:
         """Return the verdict without waiting for other nodes."""
         return self._build_verdict(own_problems, self.collector.poll())
 
     def _build_verdict(
         self, own_problems: list[TimedProblem], reports: Reports
-    ) -> ClusterHealthJson:
+    ) -> api.ClusterHealthJson:
         view = self.collector.view
         own_host = host_of(view.name)
         other_problems = {
@@ -94,9 +59,9 @@ class HealthApi:
         hosts = {*reports, *map(host_of, view.layout.names())}
         problems = merge_reports(_list_problems(own_host, own_problems), other_problems, hosts)
         problems += ({**problem, "node": own_host} for problem in self._describe_unknown(reports))
-        return ClusterHealthJson(
+        return api.ClusterHealthJson(
             msgspec.convert(
-                sorted(add_up_orphans(problems), key=rank_severity), list[_NodeProblemJson]
+                sorted(add_up_orphans(problems), key=rank_severity), list[api.NodeProblemJson]
             ),
             self.collector.host_problems.partitions(),
             self.collector.host_problems.tolerance(),
@@ -124,8 +89,8 @@ def _list_problems(host: str, problems: Iterable[TimedProblem]) -> list[Json]:
     ]
 
 
-def _describe_node(host: str, report: HealthReply | MissingReason) -> _NodeHealthJson:
+def _describe_node(host: str, report: HealthReply | api.MissingReason) -> api.NodeHealthJson:
     if isinstance(report, str):
-        return _NodeHealthJson(host, report)
+        return api.NodeHealthJson(host, report)
     reason = report.not_ready_reason
-    return _NodeHealthJson(host, "not_ready" if reason else "ready", reason)
+    return api.NodeHealthJson(host, "not_ready" if reason else "ready", reason)

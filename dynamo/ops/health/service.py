@@ -1,10 +1,10 @@
 """Reports this host's health to other nodes, and gathers theirs. Nothing is sent unasked."""
 
 from collections.abc import Mapping
-from typing import Literal
 
 from twisted.internet.defer import Deferred
 
+from dynamo.api.problems import MissingReason
 from dynamo.http.shared_result import SharedResult
 from dynamo.kernel.hosts import host_of, members_by_host
 from dynamo.kernel.membership.peer_health import PeerHealth
@@ -24,7 +24,6 @@ STALE_INTERVALS = 5
 PROBLEMS_MAX = 200
 """The number of problems in one report."""
 
-MissingReason = Literal["silent", "unreachable", "pending"]
 Reports = Mapping[str, HealthReply | MissingReason]
 """Each host's report, or why it is missing."""
 

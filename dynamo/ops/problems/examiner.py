@@ -7,6 +7,7 @@ from typing import Protocol
 import attrs
 
 from dynamo import __version__
+from dynamo.api.redundancy import Partitions
 from dynamo.config import Config
 from dynamo.http.certificates import ReloadingCertificate, SelfIssuedCertificate
 from dynamo.kernel.assembly.kernel import Kernel
@@ -41,7 +42,6 @@ from dynamo.ops.problems.rules.snapshot import (
     CertificateUse,
     DiskState,
     HealthSnapshot,
-    Partitions,
     PeerSnapshot,
     SpaceUsage,
 )

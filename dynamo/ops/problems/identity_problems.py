@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 import attrs
 
+from dynamo.api.problems import Remedy
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.ops.problems.collision_problems import (
@@ -11,7 +12,7 @@ from dynamo.ops.problems.collision_problems import (
     list_split_problems,
 )
 from dynamo.ops.problems.rules.cluster_rules import data_directory_problem
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 
 CONTACT_S = 300.0
 """How long a contact with another cluster is reported."""

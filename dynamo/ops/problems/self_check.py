@@ -14,6 +14,7 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.api.problems import Remedy
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import format_process, host_of, process_index_of
 from dynamo.kernel.membership.membership import Membership
@@ -31,13 +32,7 @@ from dynamo.ops.problems.quota_watch import QuotaMonitor
 from dynamo.ops.problems.rules.cluster_rules import find_problems, serving_problems, urgency_key
 from dynamo.ops.problems.rules.disk_rules import disk_problems
 from dynamo.ops.problems.rules.restart_advice import remove_restart_advice
-from dynamo.ops.problems.rules.snapshot import (
-    WORSE_FORMS,
-    HealthSnapshot,
-    Problem,
-    Remedy,
-    ServiceLevel,
-)
+from dynamo.ops.problems.rules.snapshot import WORSE_FORMS, HealthSnapshot, Problem, ServiceLevel
 from dynamo.ops.problems.stall_watch import TaskStallDetector
 from dynamo.ops.processes import HostProcesses
 from dynamo.ops.redundancy.watch import RedundancyMonitor

@@ -6,16 +6,17 @@ from contextlib import suppress
 import attrs
 import msgspec
 
+from dynamo.api import redundancy as api
+from dynamo.api.problems import Remedy, Subject
 from dynamo.errors import NoSuchBucket
-from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.buckets.bucket_changes import BucketCoordinator
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.losses import LOSS_PREFIX, StoredLoss
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy, Subject
-from dynamo.rest.parameters import NO_PARAMETERS, read_query
+from dynamo.ops.problems.rules.snapshot import Problem
+from dynamo.rest.serving import serve
 from dynamo.text.phrases import render_names
 from dynamo.text.problem_reports import REPLICAS_LOST
 from dynamo.text.timestamps import timestamp
@@ -26,13 +27,6 @@ _ACCEPT = Remedy(
     "When the files are back, or if you can do without them, accept the loss.",
     "dynamo ring accept-loss",
 )
-
-
-class _AcceptedLosses(msgspec.Struct):
-    """The losses that are no longer reported."""
-
-    buckets: list[str]
-    """The buckets that they concern. Empty if no loss was known."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -87,17 +81,15 @@ class KnownLosses:
         bucket_ids = (i for entry in entries for i in _decode(entry).bucket_ids)
         return sorted({stored[i].name for i in bucket_ids if i in stored})
 
-    @app.route("/v1/cluster/accept-loss", methods=["POST"])
-    @describe("Cluster", balancing="once", responses={200: _AcceptedLosses})
-    async def accept_losses(self, request: Request) -> HttpResponse:
-        """End the problem `replicas_lost`. This changes no file."""
-        read_query(request, NO_PARAMETERS)
+    @serve(app, api.accept_losses)
+    @describe("Cluster", balancing="once")
+    async def accept_losses(self, request: Request) -> api.AcceptedLosses:
         await self._buckets.catch_up()
         entries = list(self._entries.values())
         for entry in entries:
             with suppress(NoSuchBucket):
                 await self._buckets.delete(entry.name)
-        return json_response(_AcceptedLosses(self._list_buckets(entries)))
+        return api.AcceptedLosses(self._list_buckets(entries))
 
 
 def _decode(entry: Bucket) -> StoredLoss:

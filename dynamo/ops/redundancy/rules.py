@@ -5,19 +5,14 @@ from shlex import quote
 
 from msgspec import UNSET, UnsetType
 
+from dynamo.api.problems import Remedy, Severity, Subject
+from dynamo.api.redundancy import FailureTolerance, ToleratedFailures
 from dynamo.kernel.hosts import format_member
 from dynamo.kernel.model.formats.upload_names import parse_upload_key
 from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
 from dynamo.kernel.redundancy.rules.survey import RedundancyGrade, Survey
 from dynamo.kernel.wire.redundancy_messages import LostFiles
-from dynamo.ops.problems.rules.snapshot import (
-    FailureTolerance,
-    Problem,
-    Remedy,
-    Severity,
-    Subject,
-    ToleratedFailures,
-)
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.text.commands import format_abort_command
 from dynamo.text.phrases import format_count, format_names
 

@@ -11,13 +11,16 @@ from msgspec import UNSET
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.api.model import RequestKind
+from dynamo.api.problems import Subject
+from dynamo.api.redundancy import FailureTolerance, Partitions
 from dynamo.kernel.hosts import is_first
 from dynamo.kernel.metrics import Gauge
-from dynamo.kernel.redundancy.rules.availability import ClusterAvailability, RequestKind
+from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
 from dynamo.kernel.redundancy.rules.survey import Survey
 from dynamo.kernel.redundancy.service import RedundancyService
 from dynamo.kernel.wire.redundancy_messages import MemberReport
-from dynamo.ops.problems.rules.snapshot import FailureTolerance, Partitions, Problem, Subject
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.ops.redundancy.rules import count_tolerated_failures, find_problems, list_subjects
 from dynamo.runtime.checks import CheckRunner
 

@@ -3,6 +3,7 @@
 import attrs
 import msgspec
 
+from dynamo.api.fields import BucketName
 from dynamo.errors import BucketExists, NoSuchBucket, ResultReplaced, TooManyBuckets
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote, Request
@@ -18,7 +19,7 @@ from dynamo.rest.forms.fields import (
     read_form,
     require_bucket_name,
 )
-from dynamo.rest.parameters import BucketName, read_idempotent_attempt
+from dynamo.rest.parameters import read_idempotent_attempt
 from dynamo.rest.permissions import permissions_of
 
 

@@ -2,6 +2,7 @@
 
 import attrs
 
+from dynamo.api.fields import Binary
 from dynamo.errors import NoSuchFile
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import Request
@@ -16,7 +17,6 @@ from dynamo.rest.object_response import (
     READ_ERRORS,
     READ_HEADERS,
     READ_RESULT_HEADERS,
-    Binary,
     download_response_specs,
     read_result_headers,
     serve_retrying_overwrites,

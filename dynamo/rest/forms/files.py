@@ -8,6 +8,8 @@ from typing import Literal
 import attrs
 import msgspec
 
+from dynamo.api.fields import Binary, BucketName, FileName
+from dynamo.api.files import LinkedSibling
 from dynamo.errors import FileExists, NoSuchBucket, NoSuchFile, ResultReplaced, TooManyVersions
 from dynamo.http.errors import HttpResponse
 from dynamo.http.request import AuditNote, Request
@@ -29,10 +31,9 @@ from dynamo.rest.forms.fields import (
     require_bucket_and_key,
 )
 from dynamo.rest.forms.upload import read_upload_form
-from dynamo.rest.object_response import Binary
-from dynamo.rest.parameters import NO_PARAMETERS, BucketName, FileName, read_idempotent_attempt
+from dynamo.rest.parameters import read_idempotent_attempt
 from dynamo.rest.permissions import permissions_of
-from dynamo.rest.siblings import LinkedSibling, siblings_with_urls
+from dynamo.rest.siblings import siblings_with_urls
 
 _OPTIONS = RequestOptions()
 _WRITE_ERRORS = (NoSuchBucket, ResultReplaced, TooManyVersions)
@@ -133,7 +134,7 @@ class FileFormRoutes:
     @describe_form(
         _FileForm,
         _FoundFileJson,
-        headers=NO_PARAMETERS,
+        headers={},
         errors=(NoSuchBucket, NoSuchFile),
         unaudited=READ_ONLY,
     )

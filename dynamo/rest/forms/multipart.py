@@ -20,15 +20,16 @@ from multipart import (
     parse_options_header,
 )
 
+from dynamo.api.fields import WriteQuery
 from dynamo.errors import BadRequest, TooLarge
 from dynamo.http.request import Request
 from dynamo.http.request_body import SMALL_READ, StreamingBody, read_all
 from dynamo.rest.digests import with_signed_hash_check
-from dynamo.rest.parameters import WRITE_OPTIONS, parse_urlencoded
+from dynamo.rest.queries import parse_urlencoded
 from dynamo.rest.write_headers import SUPPORTED_ON_PART, read_small_body, reject_unsupported_headers
 from dynamo.runtime.byte_source import ByteSource
 
-V1_OPTIONS = frozenset((*WRITE_OPTIONS, "version"))
+V1_OPTIONS = frozenset((*WriteQuery.__annotations__, "version"))
 """Query parameters of `/v1`, which forms reject instead of silently ignoring."""
 PARTS_MAX = 32
 FIELD_BYTES_MAX = 20 * 1024

@@ -9,6 +9,7 @@ from contextlib import ExitStack
 
 import attrs
 
+from dynamo.api.limits import CONTENT_TYPE_CHARS_MAX
 from dynamo.errors import AccessDenied, BadRequest
 from dynamo.http.request import Request
 from dynamo.http.request_body import BufferedBody
@@ -29,7 +30,6 @@ from dynamo.rest.forms.multipart import (
     read_field,
     read_fields,
 )
-from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX
 from dynamo.rest.permissions import permissions_of
 from dynamo.rest.write_headers import (
     META_PREFIX,

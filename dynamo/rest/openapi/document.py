@@ -11,8 +11,10 @@ from msgspec import structs
 from werkzeug.routing import Rule
 
 from dynamo import __version__
+from dynamo.api.errors import ProblemDocument
+from dynamo.api.fields import BucketName, FileName
 from dynamo.errors import DynamoError, NoSuchBucket
-from dynamo.http.errors import JSON, PROBLEM_JSON, FailureJson, ProblemDocument, is_under_v1
+from dynamo.http.errors import JSON, PROBLEM_JSON, FailureJson, is_under_v1
 from dynamo.http.manage_header import MANAGE_PARAMETER, needs_manage_header
 from dynamo.http.route_description import (
     Body,
@@ -25,7 +27,6 @@ from dynamo.http.route_description import (
 )
 from dynamo.rest.object_response import OCTET_STREAM
 from dynamo.rest.openapi.schemas import SchemaRegistry, format_docstring
-from dynamo.rest.parameters import BucketName, FileName
 
 INTRODUCTION = """A leaderless object store. Every node serves the whole API.
 
@@ -183,9 +184,10 @@ class _OperationBuilder:
         required_headers = (
             MANAGE_PARAMETER if needs_manage_header(method.encode(), rule.rule, route) else {}
         )
-        required_names = {*route.required_query, *required_headers}
+        required_names = {*getattr(route.query, "__required_keys__", ()), *required_headers}
         headers = {**route.headers, **required_headers}
-        locations = {"path": variables, "query": route.query, "header": headers}
+        query = self.schemas.describe_parameters(route.query) if route.query else {}
+        locations = {"path": variables, "query": query, "header": headers}
         for location, parameters in locations.items():
             for name, annotation in parameters.items():
                 yield {

@@ -6,10 +6,13 @@ import re
 import sys
 from collections.abc import Iterable, Iterator
 from itertools import pairwise
-from typing import Any
+from types import get_original_bases
+from typing import Any, Required, get_args, get_origin, get_type_hints
 
 import msgspec
 from msgspec import inspect as types
+
+from dynamo.http.route_description import documented
 
 Schema = dict[str, Any]
 
@@ -33,6 +36,7 @@ class SchemaRegistry:
         self._placeholders: list[tuple[Any, Schema]] = []
         self._request_types: list[Any] = []
         self._form_types: list[Any] = []
+        self._docstrings = _FieldDocstringReader()
 
     def register(self, annotation: Any) -> Schema:
         """Return the schema of a type. It is empty until `finish` is called."""
@@ -48,6 +52,15 @@ class SchemaRegistry:
         """Note the types of request bodies that `read_json` does not read."""
         self._form_types += annotations
 
+    def describe_parameters(self, query_type: type) -> dict[str, Any]:
+        """Return the types of a query's parameters, each with its docstring as the description."""
+        texts = self._docstrings.describe_fields(query_type)
+        parameters = {}
+        for name, hint in get_type_hints(query_type, include_extras=True).items():
+            hint = get_args(hint)[0] if get_origin(hint) is Required else hint
+            parameters[name] = documented(hint, format_docstring(texts[name]))
+        return parameters
+
     def finish(self) -> dict[str, Schema]:
         """Fill all schemas, and return the structs to which they refer, by name."""
         registered_types = [annotation for annotation, _ in self._placeholders]
@@ -57,11 +70,10 @@ class SchemaRegistry:
         names = dict(zip(keys, _schema_names(classes), strict=True))
         request_classes = set(_collect_classes(self._request_types))
         form_classes = set(_collect_classes(self._form_types))
-        docstrings = _FieldDocstringReader()
         for cls, key in zip(classes, keys, strict=True):
             placeholder = components[key]
             placeholder["title"] = names[key]
-            _add_descriptions(placeholder, cls, docstrings)
+            _add_descriptions(placeholder, cls, self._docstrings)
             if cls in request_classes or cls in form_classes:
                 _move_defaults_to_descriptions(placeholder)
             if cls in request_classes:
@@ -193,12 +205,11 @@ class _FieldDocstringReader:
 
     def describe_fields(self, cls: type) -> dict[str, str]:
         """Return the docstrings of the fields of a class and of its bases, by name."""
-        project_bases = [
-            base for base in reversed(cls.__mro__) if base.__module__.startswith("dynamo.")
-        ]
-        return {
-            name: docstring for base in project_bases for name, docstring in self._parse_class(base)
-        }
+        docstrings: dict[str, str] = {}
+        for base in get_original_bases(cls):
+            if base.__module__.startswith("dynamo."):
+                docstrings |= self.describe_fields(base)
+        return docstrings | dict(self._parse_class(cls))
 
     def _parse_class(self, cls: type) -> Iterator[tuple[str, str]]:
         # Parsing only the class is ten times faster than parsing its module.

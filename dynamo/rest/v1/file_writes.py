@@ -1,7 +1,6 @@
 """The request and the response of the `/v1` routes that store a file."""
 
-import msgspec
-
+from dynamo.api.files import LimitedPutQuery, StoredFileJson
 from dynamo.errors import PreconditionFailed, ResultReplaced, TooManyVersions
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
@@ -14,12 +13,7 @@ from dynamo.kernel.model.record import Version
 from dynamo.rest.conditional_requests import parse_write_precondition
 from dynamo.rest.contexts import read_context
 from dynamo.rest.object_response import NODE_HEADERS, node_headers
-from dynamo.rest.parameters import (
-    ETAG_HEADER,
-    read_idempotent_attempt,
-    read_query,
-    read_request_options,
-)
+from dynamo.rest.parameters import ETAG_HEADER, read_idempotent_attempt, read_request_options
 from dynamo.rest.permissions import permissions_of
 from dynamo.rest.v1.kept_attributes import keep_attributes
 from dynamo.rest.v1.link_parameters import apply_upload_limits, drop_unsigned_headers
@@ -28,31 +22,26 @@ from dynamo.rest.write_headers import SUPPORTED_ON_PUT, read_upload, reject_unsu
 WRITE_ERRORS = (ResultReplaced, TooManyVersions, PreconditionFailed)
 
 
-class StoredFileJson(msgspec.Struct):
-    """The ID, size and ETag of the stored file."""
-
-    id: str
-    size: int
-    etag: str
-
-
-STORED_RESPONSE = ResponseSpec(StoredFileJson, headers={**ETAG_HEADER, **NODE_HEADERS})
+STORED_RESPONSE = ResponseSpec(headers={**ETAG_HEADER, **NODE_HEADERS})
 
 
 async def read_put_request(
-    request: Request, coordinator: Coordinator, raw_bucket: str, raw_key: str
+    request: Request,
+    coordinator: Coordinator,
+    raw_bucket: str,
+    raw_key: str,
+    query: LimitedPutQuery,
 ) -> PutRequest:
     """Parse the path, query and headers of a request whose body is a file."""
     bucket = decode_bucket(raw_bucket)
     key = decode_key(raw_key)
-    query = read_query(request, request.description.query)
     options = read_request_options(query)
     drop_unsigned_headers(request, query)
     reject_unsupported_headers(request.head.fields, SUPPORTED_ON_PUT)
     upload = apply_upload_limits(read_upload(request, coordinator.bodies.in_thread), query)
     request.foreground = True
-    if "keep_attributes" in query:
-        upload = await keep_attributes(request, coordinator, bucket, key, upload, query)
+    if query.get("keep_attributes"):
+        upload = await keep_attributes(request, coordinator, bucket, key, upload, options)
     return await make_put_request(request, coordinator, bucket, key, upload, options)
 
 

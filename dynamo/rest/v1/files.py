@@ -1,21 +1,14 @@
 """Store, read and delete a file under `/v1`."""
 
-from collections.abc import Mapping
 from typing import Protocol
 
 import attrs
 import msgspec
 
-from dynamo.errors import (
-    NoSuchFile,
-    NoSuchVersion,
-)
-from dynamo.http.errors import (
-    PROBLEM_JSON,
-    PROBLEM_TYPE,
-    HttpResponse,
-    error_response,
-)
+from dynamo.api import files as api
+from dynamo.api.fields import Binary, WriteQuery
+from dynamo.errors import NoSuchFile, NoSuchVersion
+from dynamo.http.errors import PROBLEM_JSON, HttpResponse, error_response
 from dynamo.http.request import Request
 from dynamo.http.route_description import (
     FILE_DELETE,
@@ -45,7 +38,6 @@ from dynamo.rest.object_response import (
     READ_ERRORS,
     READ_HEADERS,
     READ_RESULT_HEADERS,
-    Binary,
     download_response_specs,
     encode_header_value,
     node_headers,
@@ -53,18 +45,12 @@ from dynamo.rest.object_response import (
     serve_retrying_overwrites,
     serve_version,
 )
-from dynamo.rest.parameters import (
-    IDEMPOTENCY_HEADER,
-    READ_OPTIONS,
-    WRITE_OPTIONS,
-    read_query,
-    read_request_options,
-)
+from dynamo.rest.parameters import IDEMPOTENCY_HEADER, read_request_options
 from dynamo.rest.permissions import permissions_of
+from dynamo.rest.serving import serve, serve_raw
 from dynamo.rest.siblings import (
     MULTIPART_MIXED,
     SIBLING_COUNT,
-    SiblingJson,
     find_sibling,
     is_multipart_preferred,
     list_siblings,
@@ -72,16 +58,8 @@ from dynamo.rest.siblings import (
     serve_multipart,
     sibling_headers,
 )
-from dynamo.rest.v1.file_writes import (
-    STORED_RESPONSE,
-    WRITE_ERRORS,
-    put_response,
-    read_put_request,
-)
-from dynamo.rest.v1.kept_attributes import PUT_PARAMETERS
+from dynamo.rest.v1.file_writes import STORED_RESPONSE, WRITE_ERRORS, put_response, read_put_request
 from dynamo.rest.v1.link_parameters import (
-    DOWNLOAD_NAME,
-    UPLOAD_LIMITS,
     WRONG_TYPE,
     download_overrides,
     is_link,
@@ -95,29 +73,7 @@ from dynamo.rest.write_headers import (
     reject_unsupported_headers,
 )
 
-_GET_PARAMETERS: ParameterTypes = {
-    "version": documented(str, "The ID of a sibling or of an object version."),
-    **READ_OPTIONS,
-    **DOWNLOAD_NAME,
-}
 _VERSION: ParameterTypes = {"X-Dynamo-Version": documented(str, "The id of this version.")}
-
-
-class _SiblingsJson(msgspec.Struct):
-    """The file has siblings, which this lists, newest first. It is also an error document."""
-
-    versions: list[SiblingJson]
-    context: str
-    """The causal context. A write that sends it as `X-Dynamo-Context` replaces all siblings."""
-
-    type: str = f"{PROBLEM_TYPE}siblings"
-    title: str = "Conflict"
-    status: int = 409
-    detail: str = (
-        "Concurrent writes have left several versions of this file. Read one with ?version=ID, or "
-        "all with `Accept: multipart/mixed`. Then store the result with this context."
-    )
-    code: str = "siblings"
 
 
 class StreamWriter(Protocol):
@@ -132,36 +88,31 @@ class FilesApi:
 
     app = ApiRoutes()
 
-    @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["PUT"])
+    @serve(app, api.put_object)
     @describe(
         "Files",
         needs="write",
         balancing="stream",
-        query={**PUT_PARAMETERS, **UPLOAD_LIMITS},
         headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER, **FILE_HEADERS},
         body={OCTET_STREAM: Binary},
         responses={200: STORED_RESPONSE},
         errors=(NoSuchFile, WRONG_TYPE, *WRITE_ERRORS),
         unaudited=FILE_WRITE,
     )
-    async def put_object(self, request: Request, bucket: str, key: str) -> HttpResponse:
-        """Store a file.
-
-        Without a context or a precondition, the write replaces all siblings known to the
-        coordinator. Content-Type and any `X-Dynamo-Meta-NAME` headers are stored with the file.
-        """
-        put = await read_put_request(request, self.coordinator, bucket, key)
+    async def put_object(
+        self, request: Request, bucket: str, key: str, query: api.LimitedPutQuery
+    ) -> HttpResponse:
+        put = await read_put_request(request, self.coordinator, bucket, key, query)
         # Streams also have a route of their own, which older balancer files do not resend.
         if self.streams is not None and request.head.fields.get(b"prefer") == b"multipart":
             return await self.streams.write_stream(request, put)
         return put_response(self.coordinator, put, await self.coordinator.put(put))
 
-    @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["DELETE"])
+    @serve(app, api.delete_object)
     @describe(
         "Files",
         needs="DeleteObject",
         balancing="repeat",
-        query=WRITE_OPTIONS,
         headers={**CONTEXT_HEADERS, **IDEMPOTENCY_HEADER},
         responses={
             204: ResponseSpec(None, "The file was deleted, or did not exist.", NODE_HEADERS)
@@ -169,11 +120,12 @@ class FilesApi:
         errors=(NoSuchFile, *WRITE_ERRORS),
         unaudited=FILE_DELETE,
     )
-    async def delete_object(self, request: Request, bucket: str, key: str) -> HttpResponse:
-        """Delete a file."""
+    async def delete_object(
+        self, request: Request, bucket: str, key: str, query: WriteQuery
+    ) -> HttpResponse:
         bucket_name = decode_bucket(bucket)
         object_key = decode_key(key)
-        options = read_request_options(read_query(request, WRITE_OPTIONS))
+        options = read_request_options(query)
         reject_unsupported_headers(request.head.fields, SUPPORTED_ON_DELETE)
         request.foreground = True
         context = await read_context(request, self.coordinator, bucket_name, object_key)
@@ -186,12 +138,11 @@ class FilesApi:
             204, list(node_headers(write_result.coordinator, write_result.replicas))
         )
 
-    @app.route("/v1/buckets/<bucket>/objects/<rest:key>", methods=["GET"])
+    @serve_raw(app, api.get_object)
     @describe(
         "Files",
         needs="read",
         balancing="repeat",
-        query=_GET_PARAMETERS,
         headers=READ_HEADERS,
         responses={
             **download_response_specs({**_VERSION, **READ_RESULT_HEADERS, **SIBLING_COUNT}),
@@ -201,7 +152,7 @@ class FilesApi:
                 {**READ_RESULT_HEADERS, **SIBLING_COUNT},
             ),
             409: ResponseSpec(
-                {PROBLEM_JSON.decode(): _SiblingsJson},
+                {PROBLEM_JSON.decode(): api.SiblingsJson},
                 "`siblings`: The file has several siblings. The body lists them, newest first.",
                 {**READ_RESULT_HEADERS, **SIBLING_COUNT},
             ),
@@ -211,24 +162,22 @@ class FilesApi:
         has_head=True,
     )
     async def get_object(self, request: Request, bucket: str, key: str) -> HttpResponse | None:
-        """Read a file.
-
-        The 404 for a file that is missing or deleted has an `X-Dynamo-Context` too. With siblings,
-        a presigned URL or `download_name` returns the newest; its context excludes the others.
-        """
         if not key:
             # The path ended in `/objects/`.
-            return await ListingApi(self.coordinator).list_objects(request, bucket)
+            listing: HttpResponse = await ListingApi(self.coordinator).list_objects(
+                request, bucket=bucket
+            )
+            return listing
         bucket_name = decode_bucket(bucket)
         object_key = decode_key(key)
-        params = read_download_query(request, _GET_PARAMETERS)
+        params = read_download_query(request)
         request.foreground = True
         return await serve_retrying_overwrites(
             lambda: self._serve_file(request, bucket_name, object_key, params)
         )
 
     async def _serve_file(
-        self, request: Request, bucket: str, key: str, params: Mapping[str, str]
+        self, request: Request, bucket: str, key: str, params: api.GetQuery
     ) -> HttpResponse | None:
         version_id = params.get("version")
         if version_id is not None and is_version_id(version_id):
@@ -257,7 +206,7 @@ class FilesApi:
             for sibling in siblings:
                 permissions_of(request).require_version_readable(bucket, key, sibling)
             context = context_token(self.coordinator, read_result)
-            body = msgspec.json.encode(_SiblingsJson(list_siblings(siblings), context))
+            body = msgspec.json.encode(api.SiblingsJson(list_siblings(siblings), context))
             return HttpResponse(409, [(b"Content-Type", PROBLEM_JSON), *headers], body)
         permissions_of(request).require_version_readable(bucket, key, version)
         version_id = version_id or public_version_id(
@@ -271,7 +220,7 @@ class FilesApi:
         )
 
     async def _serve_object_version(
-        self, request: Request, bucket: str, key: str, params: Mapping[str, str]
+        self, request: Request, bucket: str, key: str, params: api.GetQuery
     ) -> HttpResponse | None:
         """Serve a specific object version from a versioned bucket."""
         version_id = params["version"]

@@ -4,44 +4,27 @@ A signature covers the whole query, so the holder of a presigned URL cannot chan
 """
 
 import re
-from collections.abc import Collection, Mapping
 from urllib.parse import quote
 
 from msgspec.structs import replace
 
+from dynamo.api.files import GetQuery, LimitedPutQuery
+from dynamo.api.limits import CONTENT_TYPE_CHARS_MAX, DOWNLOAD_NAME_CHARS_MAX
 from dynamo.errors import BadRequest, TooLarge
 from dynamo.http.browser_guard import is_from_browser
 from dynamo.http.query import has_signature
 from dynamo.http.request import Request
 from dynamo.http.request_body import LimitedBody
-from dynamo.http.route_description import ParameterTypes, documented
 from dynamo.kernel.coordinator.requests import Upload
 from dynamo.kernel.model.record import Version
 from dynamo.rest.object_response import NO_OVERRIDES, ResponseOverrides, meta_headers
-from dynamo.rest.parameters import CONTENT_TYPE_CHARS_MAX, read_query
 from dynamo.rest.permissions import permissions_of
+from dynamo.rest.queries import read_query
 from dynamo.rest.write_headers import META_PREFIX, STORED_HEADERS
 
-NAME_CHARS_MAX = 255
-SIZE_DIGITS_MAX = 18
-
-DOWNLOAD_NAME: ParameterTypes = {
-    "download_name": documented(
-        str,
-        "Makes a browser save the file under this name. Not for anonymous clients.",
-        min_length=1,
-        max_length=NAME_CHARS_MAX,
-    )
-}
-UPLOAD_LIMITS: ParameterTypes = {
-    "content_type": documented(
-        str, "Store the file with this media type, and reject another Content-Type."
-    ),
-    "max_bytes": documented(int, "Reject a larger file.", ge=0, lt=10**SIZE_DIGITS_MAX),
-}
+UPLOAD_LIMITS = frozenset(("content_type", "max_bytes"))
 WRONG_TYPE = BadRequest("bad_content_type", "The Content-Type differs from `content_type`.", 415)
 
-_SIZE = re.compile(f"[0-9]{{1,{SIZE_DIGITS_MAX}}}")
 _MEDIA_TYPE = re.compile(r"[\w!#$&^.+-]+/[\w!#$&^.+-]+( *;[ -~]*)?", re.ASCII)
 _CHARSET = re.compile(r'; *charset=("?)([\w.:+-]{1,40})\1 *(;|\Z)', re.ASCII | re.IGNORECASE)
 _UNSAFE_IN_PLAIN_NAME = re.compile(r"[^\w .,()+-]", re.ASCII)
@@ -50,11 +33,11 @@ _FOREIGN_NAME = re.compile(rb"(?!version[-_]?id\Z|x-amz-).*", re.IGNORECASE | re
 """Matches all but S3's name for a version, and the remains of a damaged presigned URL."""
 
 
-def read_download_query(request: Request, allowed: Collection[str]) -> dict[str, str]:
+def read_download_query(request: Request) -> GetQuery:
     """Return the parameters of a download, without those that others added to a public link."""
     if not request.head.query:
         return {}
-    params = read_query(request, allowed, _choose_ignored_names(request))
+    params = read_query(request, GetQuery, _choose_ignored_names(request))
     if "download_name" in params:
         if request.access.kind == "nobody":  # A crafted URL could disguise a public file.
             raise BadRequest("bad_parameter", "download_name needs a key or a presigned URL.")
@@ -62,7 +45,7 @@ def read_download_query(request: Request, allowed: Collection[str]) -> dict[str,
     return params
 
 
-def is_link(request: Request, params: Mapping[str, str]) -> bool:
+def is_link(request: Request, params: GetQuery) -> bool:
     """Return True if a download's client follows a URL, and would save any response as the file."""
     return (
         has_signature(request.head.query)
@@ -84,15 +67,15 @@ def _choose_ignored_names(request: Request) -> re.Pattern[bytes] | None:
 
 
 def check_download_name(name: str) -> str:
-    if not 0 < len(name) <= NAME_CHARS_MAX or "\0" in name:
+    if not 0 < len(name) <= DOWNLOAD_NAME_CHARS_MAX or "\0" in name:
         raise BadRequest(
             "bad_parameter",
-            f"download_name must have 1 to {NAME_CHARS_MAX} characters, and no NUL.",
+            f"download_name must have 1 to {DOWNLOAD_NAME_CHARS_MAX} characters, and no NUL.",
         )
     return name
 
 
-def download_overrides(version: Version, params: Mapping[str, str]) -> ResponseOverrides:
+def download_overrides(version: Version, params: GetQuery) -> ResponseOverrides:
     """Apply `download_name` (RFC 6266). curl reads only the plain `filename`."""
     name = params.get("download_name")
     if name is None:
@@ -110,9 +93,9 @@ def check_content_type(content_type: str) -> str:
     return content_type
 
 
-def drop_unsigned_headers(request: Request, params: Mapping[str, str]) -> None:
+def drop_unsigned_headers(request: Request, params: LimitedPutQuery) -> None:
     """Stop the holder of a link with `UPLOAD_LIMITS` from choosing how the file is served."""
-    if UPLOAD_LIMITS.keys().isdisjoint(params):
+    if UPLOAD_LIMITS.isdisjoint(params):
         return
     signed_names = permissions_of(request).link_headers
     if signed_names is not None:
@@ -123,7 +106,7 @@ def drop_unsigned_headers(request: Request, params: Mapping[str, str]) -> None:
         }
 
 
-def apply_upload_limits(upload: Upload, params: Mapping[str, str]) -> Upload:
+def apply_upload_limits(upload: Upload, params: LimitedPutQuery) -> Upload:
     """Enforce `UPLOAD_LIMITS`. A body of unknown length fails as soon as it exceeds its limit."""
     if "content_type" in params:
         content_type = check_content_type(params["content_type"])
@@ -133,9 +116,7 @@ def apply_upload_limits(upload: Upload, params: Mapping[str, str]) -> Upload:
             raise BadRequest(WRONG_TYPE.code, detail, WRONG_TYPE.http_status)
         upload = replace(upload, content_type=_add_charset(content_type, upload.content_type))
     if "max_bytes" in params:
-        if not _SIZE.fullmatch(params["max_bytes"]):
-            raise BadRequest("bad_parameter", "max_bytes must be a whole number of bytes.")
-        max_bytes = int(params["max_bytes"])
+        max_bytes = params["max_bytes"]
         error = TooLarge("file", max_bytes, "this URL")
         upload = replace(upload, body=LimitedBody(upload.body, max_bytes, error))
     return upload

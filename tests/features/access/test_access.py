@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 
+from dynamo.api.keys import RightName
 from dynamo.errors import AccessDenied, BucketExists, NoSuchBucket
 from dynamo.features.access.access_api import AccessApi
 from dynamo.features.access.credentials import Credentials
@@ -16,7 +17,7 @@ from dynamo.features.access.key_limits import KeyLimits
 from dynamo.features.access.keys import AccessKeyManager, NewKey, NoSuchKey
 from dynamo.features.access.keys_api import KeysApi
 from dynamo.features.access.proxies import ProxyProblemSource
-from dynamo.features.access.rules.entries import Right, RightName
+from dynamo.features.access.rules.entries import Right
 from dynamo.features.access.rules.signature_v4 import presign_query
 from dynamo.features.encryption.sealing_keys import SealingKeyring
 from dynamo.http.errors import HttpResponse

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from dynamo.kernel.model.formats.authors import Author, decode_author, encode_author
+from dynamo.api.model import Author
+from dynamo.kernel.model.formats.authors import decode_author, encode_author
 from tests.support.s3 import API_PORT
 from tests.support.s3_users import Users
 from tests.support.versioned_s3 import ENABLED

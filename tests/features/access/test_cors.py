@@ -3,13 +3,14 @@
 import pytest
 from msgspec.structs import replace
 
+from dynamo.api.settings import CorsRule
 from dynamo.features.access.rules.cors import (
-    CorsRule,
     InvalidCors,
     decode_rules,
     encode_json_rules,
     encode_rules,
     find_rule,
+    response_headers_of,
 )
 
 RULES = (
@@ -37,10 +38,10 @@ def test_first_matching_rule_applies(
 
 
 def test_credentials_are_only_for_named_origins() -> None:
-    own = dict(RULES[0].response_headers("https://a.example.com", allows_credentials=True))
+    own = dict(response_headers_of(RULES[0], "https://a.example.com", allows_credentials=True))
     assert own["Access-Control-Allow-Origin"] == "https://a.example.com"
     assert own["Access-Control-Allow-Credentials"] == "true"
-    for_all = dict(RULES[1].response_headers("https://a.example.com", allows_credentials=True))
+    for_all = dict(response_headers_of(RULES[1], "https://a.example.com", allows_credentials=True))
     assert for_all["Access-Control-Allow-Origin"] == "*"
     assert "Access-Control-Allow-Credentials" not in for_all
 
@@ -52,7 +53,7 @@ def test_rules_are_stored_as_text() -> None:
 
 def test_a_response_allows_what_the_rule_names() -> None:
     rule = replace(RULES[0], exposed=("ETag", "Date"))
-    assert rule.response_headers("https://a.example.com", allows_credentials=False) == [
+    assert response_headers_of(rule, "https://a.example.com", allows_credentials=False) == [
         ("Access-Control-Allow-Origin", "https://a.example.com"),
         ("Access-Control-Allow-Methods", "GET, PUT"),
         ("Access-Control-Expose-Headers", "ETag, Date"),

@@ -2,8 +2,9 @@
 
 import pytest
 
+from dynamo.api.audit import AuditEntry
 from dynamo.features.audit.filters import read_period
-from dynamo.features.audit.rules import AuditEntry, AuditQuery
+from dynamo.features.audit.rules import AuditQuery
 from dynamo.features.audit.segments import AuditSegmentStore
 from dynamo.runtime.folder import MemoryFolder
 from tests.features.audit.test_audit import Audited

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from dynamo.features.audit.rules import NUMBER_MAX, AuditEntry, AuditQuery, SortKey, merge_entries
+from dynamo.api.audit import AuditEntry
+from dynamo.features.audit.rules import NUMBER_MAX, AuditQuery, SortKey, merge_entries
 from dynamo.features.audit.segments import AuditSegmentStore
 from dynamo.runtime.folder import DiskFolder, MemoryFolder
 from dynamo.text.setting_changes import SettingChange

@@ -5,7 +5,8 @@ import json
 import msgspec
 import pytest
 
-from dynamo.features.audit.rules import AuditEntry, AuditQuery
+from dynamo.api.audit import AuditEntry
+from dynamo.features.audit.rules import AuditQuery
 from dynamo.features.audit.segments import AuditSegmentStore
 from dynamo.features.audit.values import CHANGES_BYTES_MAX, shorten_changes
 from dynamo.runtime.folder import MemoryFolder

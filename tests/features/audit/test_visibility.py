@@ -7,7 +7,8 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from dynamo.features.audit.rules import AuditEntry, AuditQuery
+from dynamo.api.audit import AuditEntry
+from dynamo.features.audit.rules import AuditQuery, files_of
 from dynamo.features.audit.visibility import show_to_observer
 from dynamo.text.setting_changes import SettingChange
 from tests.support.s3 import request_of
@@ -58,7 +59,7 @@ def test_an_owner_sees_only_its_bucket(members_filter: bool) -> None:
     teams.move("docs2/e", "docs2/f")
     with patch.object(AuditQuery, "_matches_file", return_value=True) as matches:
         if members_filter:
-            matches.side_effect = lambda entry: any(f.startswith("docs/") for f in entry.files)
+            matches.side_effect = lambda entry: any(f.startswith("docs/") for f in files_of(entry))
         assert teams.told("docs", teams.ann) == [
             "CreateBucket docs/",
             "move docs/a to docs/b",

@@ -8,14 +8,13 @@ from pathlib import Path
 import pytest
 
 import dynamo
+from dynamo.api.settings import Settings, SettingsChange
 from dynamo.cli.apply.rules.declaration import BUCKET_SETTINGS
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.features.backup.rules.manifest import SavedBucket
 from dynamo.features.backup.rules.restoring import rename_bucket
 from dynamo.features.bucket_settings.permissions import PROPERTY_FIELDS, READ_ACTIONS
-from dynamo.features.bucket_settings.rules.request import SettingsChange
 from dynamo.features.bucket_settings.rules.validation import check_documents
-from dynamo.features.bucket_settings.rules.values import Settings
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.settings import APPLY_FIELDS, BOOKKEEPING, SETTINGS
 from dynamo.kernel.model.merging.merge_conflicts import list_open_differences

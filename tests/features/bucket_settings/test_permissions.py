@@ -4,9 +4,9 @@ import json
 
 import pytest
 
+from dynamo.api.settings import SettingsChange
 from dynamo.errors import AccessDenied
 from dynamo.features.access.enforced_access import EnforcedRequestAccess
-from dynamo.features.bucket_settings.rules.request import SettingsChange
 from tests.support.cluster import API_PORT
 from tests.support.s3_commands import CommandedS3Cluster
 

@@ -5,8 +5,9 @@ import json
 import msgspec
 import pytest
 
+from dynamo.api.settings import SettingsChange
 from dynamo.features.access.rules.bucket_rules import POLICY
-from dynamo.features.bucket_settings.rules.request import SettingsChange
+from dynamo.features.bucket_settings.rules.request import encode_documents
 from dynamo.features.bucket_settings.rules.values import describe_settings
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.rest.bucket_properties import overlay_documents
@@ -36,7 +37,7 @@ SETTINGS = {
 @pytest.mark.parametrize("is_reformatted", [False, True])
 def test_no_setting_changes_when_it_is_written_back(body, is_reformatted) -> None:
     properties = BucketProperties(conflicts="latest")
-    documents = msgspec.convert(body, SettingsChange).documents(properties)
+    documents = encode_documents(msgspec.convert(body, SettingsChange), properties)
     for name, text in documents.items():
         if is_reformatted and text.startswith(("[", "{")):
             documents[name] = msgspec.json.format(text)
@@ -44,4 +45,4 @@ def test_no_setting_changes_when_it_is_written_back(body, is_reformatted) -> Non
     settings = json.loads(msgspec.json.encode(describe_settings("b", properties)))
     for name in set(SettingsChange.__struct_fields__) - {"dry_run"}:
         change = msgspec.convert({name: settings[name]}, SettingsChange)
-        assert change.documents(properties) in ({}, {POLICY: settings["policy"]}), name
+        assert encode_documents(change, properties) in ({}, {POLICY: settings["policy"]}), name

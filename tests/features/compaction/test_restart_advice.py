@@ -2,8 +2,9 @@
 
 import pytest
 
+from dynamo.api.problems import Remedy
 from dynamo.ops.problems.rules.restart_advice import remove_restart_advice
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 
 
 @pytest.mark.parametrize(

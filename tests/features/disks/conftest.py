@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
+from dynamo.api.model import DiskSpace
 from dynamo.config import Config, build
 from dynamo.features.disks import folders
 from dynamo.features.disks.rules.changes import RESERVED_BYTES
 from dynamo.features.disks.start import StartupDisks, prepare_startup_disks
-from dynamo.kernel.wire.node_info import DiskSpace
 
 GB = 10**9
 

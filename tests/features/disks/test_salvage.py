@@ -6,8 +6,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from dynamo.api.disks import SalvageProgress, SalvageRequest
 from dynamo.errors import MissingChunks, OperationRefused
-from dynamo.features.disks.salvage import BATCH_SIZE, SalvageProgress, SalvageRequest
+from dynamo.features.disks.salvage import BATCH_SIZE
 from dynamo.features.multicore import directories
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
 from tests.features.erasure_coding.cluster import BODY, CodedCluster, content

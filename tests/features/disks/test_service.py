@@ -12,18 +12,19 @@ import msgspec
 import pytest
 from twisted.internet.defer import Deferred, succeed
 
+from dynamo.api.disks import DiskChange, DiskPlan
+from dynamo.api.model import DiskSpace
 from dynamo.cli.commands.disk import describe_plan
 from dynamo.config.restart_request import is_restart_requested
 from dynamo.errors import BadRequest, OperationRefused
 from dynamo.features.disks import folders
 from dynamo.features.disks.rules.changes import RESERVED_BYTES
 from dynamo.features.disks.rules.disk_list import TIMED_OUT_PROBE
-from dynamo.features.disks.service import DiskChange, DiskPlan, DiskService
+from dynamo.features.disks.service import DiskService
 from dynamo.kernel.hosts import member_name
 from dynamo.kernel.ring.layout.host_disks import HostDiskList
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
-from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.worker_threads import run_inline
 from tests.features.disks.conftest import GB, Machine
 from tests.support.surveys import survey_of

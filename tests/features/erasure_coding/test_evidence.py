@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from dynamo.api.erasure_coding import OrphanEntry
 from dynamo.errors import PeerProtocolError
 from dynamo.features.erasure_coding import evidence, garbage_collection, messages, orphans
 from dynamo.features.erasure_coding.checkpoint import CHECKPOINT
@@ -176,7 +177,7 @@ def test_a_set_aside_file_keeps_its_fragments_despite_evidence():
 def test_an_orphan_is_reported_with_its_size_and_freed_on_consent():
     cluster = with_an_orphan()
     (entry,) = cluster.list_orphans()
-    assert entry == messages.OrphanEntry(entry.id, "b", "k", None, cluster.stored_bytes())
+    assert entry == OrphanEntry(entry.id, "b", "k", None, cluster.stored_bytes())
     assert (len(entry.id), cluster.freeing.orphans.list_sizes()) == (32, [entry.size])
     assert (cluster.list_orphans(entry.id), cluster.freeing.candidates) == ((), {})
     assert (cluster.discard([entry]), cluster.list_orphans()) == ((True,), ())

@@ -11,10 +11,11 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
+from dynamo.api.audit import AuditEntry
 from dynamo.cli.root import root
 from dynamo.features.access.enforced_access import EnforcedRequestAccess
 from dynamo.features.audit.messages import AuditSearch
-from dynamo.features.audit.rules import AuditEntry, AuditQuery
+from dynamo.features.audit.rules import AuditQuery
 from dynamo.features.identity import logouts
 from dynamo.features.identity.sessions import VerifiedLogin
 from tests.features.access.policies import allow, deny, document

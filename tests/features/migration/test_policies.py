@@ -5,7 +5,7 @@ import json
 import msgspec
 import pytest
 
-from dynamo.features.access.rules.bucket_rules import PublicAccessBlock
+from dynamo.api.settings import PublicAccessBlock
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.migration.rules.policies import (
     close_public_acls,

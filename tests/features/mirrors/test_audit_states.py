@@ -4,7 +4,7 @@ from math import inf
 
 import attrs
 
-from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
+from dynamo.api.deliveries import DeliveryStatus
 from dynamo.features.mirrors.rules.audit import Audit, AuditState, MirrorFacts
 from dynamo.features.mirrors.rules.audit_rounds import STARTUP_PAGES, AuditRounds, Pace
 from dynamo.features.mirrors.rules.configuration import MirrorRule

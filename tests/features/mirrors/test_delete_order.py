@@ -6,8 +6,8 @@ import msgspec
 import pytest
 from blake3 import blake3
 
+from dynamo.api.deliveries import DeliveryStatus
 from dynamo.features.deliveries.interfaces import DeliveryFailed
-from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
 from dynamo.features.mirrors import replicator
 from dynamo.features.mirrors.rules.audit_findings import AuditFindings
 from dynamo.features.mirrors.rules.configuration import MirrorRule, mirrors_of, replace_mirrors

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from dynamo.api.problems import Remedy
 from dynamo.config import build
 from dynamo.config.first_start import prepare_secrets
 from dynamo.features.multicore import supervisor_messages as messages
@@ -16,7 +17,7 @@ from dynamo.features.multicore.supervisor_codec import (
     frame,
 )
 from dynamo.kernel.ring.layout.host_disks import HostDisk
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 
 DISK = HostDisk(1, 1 << 40, 2, "/mnt/\udcff", "leaves", "is read-only")
 PROBLEM = Problem("code", "bad", "n1", "says", "means", (Remedy("text", "command"),), True)

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet.defer import succeed
 
+from dynamo.api.model import DiskSpace
 from dynamo.features.disks.rules.changes import RESERVED_BYTES
 from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast
 from dynamo.features.erasure_coding.rules.placement import CodePlan
@@ -29,7 +30,6 @@ from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.ring.layout.layout import without_members
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
-from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.kernel.wire.protocol import OLDEST, UNKNOWN
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.runtime.worker_threads import run_inline

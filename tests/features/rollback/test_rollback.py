@@ -2,7 +2,8 @@
 
 import json
 
-from dynamo.features.rollback.messages import ObstaclesRead, ObstaclesReply, RollbackObstacle
+from dynamo.api.maintenance import RollbackObstacle
+from dynamo.features.rollback.messages import ObstaclesRead, ObstaclesReply
 from dynamo.text.releases import OLDEST_RELEASE
 from tests.support.cluster import API_PORT
 from tests.support.s3 import S3Cluster

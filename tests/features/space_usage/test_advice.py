@@ -8,6 +8,7 @@ import attrs
 import pytest
 from twisted.internet.defer import Deferred, succeed
 
+from dynamo.api.model import DiskSpace
 from dynamo.errors import StorageFull
 from dynamo.features.s3.error_responses import xml_error_response
 from dynamo.features.space_usage import bucket_scans
@@ -15,7 +16,6 @@ from dynamo.features.versioning.rules.file_versions import make_delete_marker
 from dynamo.http.errors import error_response
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.storage.disk.disk import PREALLOCATED_BYTES, RESERVE_BYTES
-from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.problems.rules.cluster_rules import find_problems
 from dynamo.ops.problems.rules.snapshot import (
     DiskState,

@@ -7,7 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.features.website.rules import Redirect, RedirectRule, RequestUrl, redirect_location
+from dynamo.api.settings import Redirect, RedirectRule
+from dynamo.features.website.rules import RequestUrl, redirect_location
 from tests.support.s3 import ADMIN, API_PORT, Answer, S3Cluster, request_of
 from tests.support.signing import Signer
 

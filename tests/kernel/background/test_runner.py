@@ -9,16 +9,11 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import Clock, deferLater
 from twisted.logger import LogLevel
 
+from dynamo.api.model import TaskStatus, ThrottleStatus
 from dynamo.errors import QuorumNotMet
 from dynamo.kernel.background.admission import FULL_GUARANTEE, GROWTH_S, AdmissionControl
 from dynamo.kernel.background.admission import PAUSE_MAX_S as THROTTLE_MAX_S
-from dynamo.kernel.background.runner import (
-    PAUSE_MAX_S,
-    Runner,
-    ScheduledTask,
-    TaskStatus,
-    ThrottleStatus,
-)
+from dynamo.kernel.background.runner import PAUSE_MAX_S, Runner, ScheduledTask
 from tests.support.examples import examples
 from tests.support.http import Errors, logged_errors
 from tests.support.logs import hearing

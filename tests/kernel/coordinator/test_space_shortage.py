@@ -5,6 +5,7 @@ from random import Random
 import pytest
 from blake3 import blake3
 
+from dynamo.api.model import DiskSpace
 from dynamo.errors import StorageFull
 from dynamo.kernel.coordinator.buckets.space_shortage import SHORTAGE_MIN_S, select_victims
 from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
@@ -12,7 +13,6 @@ from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.kernel.storage.records import fragment_rows
-from dynamo.kernel.wire.node_info import DiskSpace
 from tests.support.cluster import Body, TestCluster, body_of
 
 DATA = body_of(200_000)

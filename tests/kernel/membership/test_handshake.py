@@ -11,6 +11,7 @@ import pytest
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 
+from dynamo.api.model import DiskSpace
 from dynamo.errors import PeerProtocolError, PeerUnreachable
 from dynamo.kernel.gossip.swim.member import Liveness, MemberRecord, Role
 from dynamo.kernel.interfaces import MemberStatus
@@ -24,7 +25,7 @@ from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.state.protocol_store import ProtocolVersionStore
 from dynamo.kernel.wire import peer_messages
-from dynamo.kernel.wire.node_info import DiskSpace, NodeInfo
+from dynamo.kernel.wire.node_info import NodeInfo
 from dynamo.kernel.wire.protocol import SPEAKS
 from dynamo.kernel.wire.traffic import TrafficReport
 from sim.world.memory_engine import MemoryEngine

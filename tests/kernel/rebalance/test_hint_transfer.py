@@ -2,8 +2,8 @@
 
 import pytest
 
+from dynamo.api.model import Liveness
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
-from dynamo.kernel.interfaces import Liveness
 from dynamo.kernel.rebalance.partition_pull import RETRY_S
 from dynamo.kernel.ring.ring import Ring, RingMember
 from tests.support.cluster import TestCluster, body_of

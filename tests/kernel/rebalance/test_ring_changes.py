@@ -8,15 +8,15 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from dynamo.api.model import Moving, Progress
 from dynamo.errors import NoSuchMember, NotReady, OperationRefused
 from dynamo.kernel.interfaces import RingChangeStatus
 from dynamo.kernel.membership.layout.ring_changes import HostRemovalService
 from dynamo.kernel.membership.layout.service import MAY_FOLLOW, LayoutBuilder
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.receipts import TransferReceipt
-from dynamo.kernel.ring.layout.data_requirements import Moving, TransferReport
+from dynamo.kernel.ring.layout.data_requirements import TransferReport
 from dynamo.kernel.ring.layout.layout import Layout
-from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.wire.control_messages import LayoutAccept, LayoutPrepare
 from dynamo.kernel.wire.message import PeerRequest

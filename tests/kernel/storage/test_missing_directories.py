@@ -10,12 +10,12 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
+from dynamo.api.model import DiskSpace
 from dynamo.errors import Corrupt, StorageFault, StorageFull
 from dynamo.kernel.storage.disk import disk, path_checks
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
 from dynamo.kernel.storage.disk.health import FAULT_REPORTED_S, DiskHealthTracker
 from dynamo.kernel.storage.disk.lmdb import LmdbEngine
-from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.worker_threads import run_inline
 
 BODY = b"some bytes"

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from dynamo.common import paths
 from dynamo.config import ConfigError
 from dynamo.config.first_start import prepare_secrets
 from dynamo.config.verbatim import VERBATIM_FILE, needs_legacy_parsing
@@ -16,7 +17,6 @@ from dynamo.features.multicore import directories
 from dynamo.features.multicore.directory_marker import OTHER_PARTS
 from dynamo.kernel.storage.disk.quarantine import DAMAGED_PREFIX, LOST_FILES, QUARANTINE, UNCLAIMED
 from dynamo.node import open_data_directory
-from dynamo.runtime import paths
 from tests.kernel.storage.test_directory_opening import config_of
 
 LOOP = "symbolic links"

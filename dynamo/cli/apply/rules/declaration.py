@@ -9,6 +9,9 @@ from typing import Any, Literal, NamedTuple
 import attrs
 from msgspec import UNSET
 
+from dynamo.api.erasure_coding import AFTER_S_MAX
+from dynamo.api.limits import REPLICAS_MAX
+from dynamo.api.settings import DAYS_MAX, OldVersions
 from dynamo.cli.apply.rules import documents
 from dynamo.cli.apply.rules.mappings import READERS, SWITCH, read_keyword
 from dynamo.cli.apply.rules.yaml_tree import Value, parse_tree
@@ -17,11 +20,11 @@ from dynamo.cli.version_retention import list_earlier_expiries
 from dynamo.errors import BadRequest, CallersFault
 from dynamo.features.access.rules.bucket_rules import parse_new_policy
 from dynamo.features.access.rules.entries import PREFIX_BYTES_MAX, RIGHTS
-from dynamo.features.erasure_coding.rules.scheme import AFTER_S_MAX, parse_code_setting
+from dynamo.features.erasure_coding.rules.scheme import parse_code_setting
 from dynamo.features.lifecycle.aws_format import rules_to_json
-from dynamo.features.lifecycle.rules import DAYS_MAX, LIFECYCLE, decode_rules, encode_rules
-from dynamo.features.lifecycle.settings import OldVersions, change_rules, describe_rules
-from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, REPLICAS_MAX, BucketProperties
+from dynamo.features.lifecycle.rules import LIFECYCLE, decode_rules, encode_rules
+from dynamo.features.lifecycle.settings import change_rules, describe_rules
+from dynamo.kernel.model.bucket import DOCUMENTS_BYTES_MAX, BucketProperties
 from dynamo.kernel.model.names import check_bucket
 from dynamo.text import quantities
 from dynamo.text.bucket_kinds import S3_PROPERTIES

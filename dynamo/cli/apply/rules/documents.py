@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from dynamo.api.settings import CorsRule, NewCorsRule
 from dynamo.cli.apply.rules.yaml_tree import FileError, Value, parse_tree
 from dynamo.errors import BadRequest, CallersFault
 from dynamo.features.access.rules import cors
@@ -16,7 +17,6 @@ from dynamo.features.access.rules.bucket_policy import (
     parse_identity_policy,
 )
 from dynamo.features.access.rules.policy_conditions import PolicyError
-from dynamo.features.bucket_settings.rules.request import NewCorsRule
 from dynamo.features.lifecycle.aws_format import rules_from_json
 from dynamo.features.lifecycle.rules import LifecycleRule
 from dynamo.text.decoding import parse_json
@@ -69,7 +69,7 @@ def parse_cors(document: Any) -> list[Any]:
         aws_rules = msgspec.convert(wrapped, _AwsCors, strict=False).rules
     except msgspec.ValidationError as error:
         raise BadRequest("bad_settings", f"Invalid CORS rules: {error}.") from None
-    return _encode_cors([cors.CorsRule(*msgspec.structs.astuple(rule)) for rule in aws_rules])
+    return _encode_cors([CorsRule(*msgspec.structs.astuple(rule)) for rule in aws_rules])
 
 
 def _has_rest_form(document: Any) -> bool:
@@ -79,13 +79,13 @@ def _has_rest_form(document: Any) -> bool:
     )
 
 
-def _encode_cors(rules: Sequence[cors.CorsRule]) -> list[Any]:
+def _encode_cors(rules: Sequence[CorsRule]) -> list[Any]:
     return list(json.loads(cors.encode_json_rules(rules))) if rules else []
 
 
 def format_cors(rules: list[Any]) -> Any:
     """Convert CORS rules to AWS's form; the inverse of `parse_cors`."""
-    values = map(msgspec.structs.astuple, msgspec.convert(rules, list[cors.CorsRule]))
+    values = map(msgspec.structs.astuple, msgspec.convert(rules, list[CorsRule]))
     return json.loads(msgspec.json.encode(_AwsCors([_AwsCorsRule(*rule) for rule in values])))
 
 

@@ -5,11 +5,11 @@ from typing import Any
 
 import attrs
 
+from dynamo.api.apply import AccessSurvey
 from dynamo.cli.apply.rules.declaration import ALL_BUCKETS, Grant
 from dynamo.cli.apply.rules.documents import normalize_policy
 from dynamo.features.access.rules.bucket_policy import parse_policy
 from dynamo.features.access.rules.policy_conditions import PolicyError
-from dynamo.features.apply.rules.survey import AccessSurvey
 from dynamo.text.timestamps import timestamp
 
 Json = Mapping[str, Any]

@@ -4,6 +4,7 @@ from contextlib import closing
 
 import msgspec
 
+from dynamo.api.model import LastBackup
 from dynamo.cli.record_client import (
     BACKUP_PATH,
     JOIN_TIMEOUT_S,
@@ -13,7 +14,6 @@ from dynamo.cli.support.known_losses import fetch_known_losses
 from dynamo.features.backup.rules import protocol
 from dynamo.features.backup.rules.manifest import Catalog
 from dynamo.features.record_transfer.rules.protocol import Outcome
-from dynamo.kernel.model.formats.last_backup import LastBackup
 
 THREADS = 4
 """Number of concurrent requests."""

@@ -19,9 +19,9 @@ from blake3 import blake3
 from dynamo.cli.backup.rules import cipher
 from dynamo.cli.backup.rules.snapshots import BackupState, snapshot_file_name, snapshot_time
 from dynamo.client.failure import EXIT_DENIED, EXIT_NOT_FOUND, EXIT_TEMPFAIL, EXIT_USAGE, Failure
+from dynamo.common.atomic_file import is_leftover_temp_file, replace_file, sync_directory
+from dynamo.common.paths import exists, is_dir, list_matching
 from dynamo.features.record_transfer.rules.records import StoredPiece
-from dynamo.runtime.atomic_file import is_leftover_temp_file, replace_file, sync_directory
-from dynamo.runtime.paths import exists, is_dir, list_matching
 
 HEADERS = ("backup.json", "backup.json.copy")
 PIECES = "pieces"

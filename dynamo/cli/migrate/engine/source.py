@@ -6,12 +6,12 @@ from threading import Lock
 from typing import Literal
 from xml.etree.ElementTree import Element
 
-from dynamo.bounds import backoff
 from dynamo.client.failure import EXIT_DENIED, EXIT_FAILURE, EXIT_TEMPFAIL, Failure
 from dynamo.client.login import Login
 from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import Timing
 from dynamo.client.transport import ConnectionPools, StreamedResponse
+from dynamo.common.bounds import backoff
 from dynamo.features.s3_client.requests import S3Request
 from dynamo.features.s3_client.responses import KEY_CODES, TOKEN_CODES, ErrorResponse
 from dynamo.features.s3_client.signing import S3RequestSigner, guess_region

@@ -4,12 +4,9 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from math import inf
 
+from dynamo.api.access import PrefixPermission
 from dynamo.features.access.rules.activities import ACTIVITIES
-from dynamo.features.access.rules.effective_access import (
-    SOME_ACTIONS,
-    SOME_SETTINGS,
-    PrefixPermission,
-)
+from dynamo.features.access.rules.effective_access import SOME_ACTIONS, SOME_SETTINGS
 from dynamo.text.phrases import render_names
 
 Permissions = Mapping[str, Sequence[PrefixPermission]]

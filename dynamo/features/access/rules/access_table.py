@@ -7,10 +7,10 @@ from typing import Literal
 import attrs
 import msgspec
 
+from dynamo.api.keys import RightName
 from dynamo.features.access.rules.entries import (
     ALL_BUCKETS,
     Right,
-    RightName,
     StoredKey,
     decode_key,
     key_id_of,

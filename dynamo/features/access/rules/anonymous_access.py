@@ -9,17 +9,12 @@ from typing import Literal
 
 import msgspec
 
+from dynamo.api.buckets import AnonymousAccess, Extent
+from dynamo.api.settings import PublicAccessBlock
 from dynamo.features.access.rules.access_summary import list_main_activities, render_activities
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.activities import ACTIVITIES
-from dynamo.features.access.rules.bucket_rules import (
-    ACL,
-    BLOCK,
-    OWNERSHIP,
-    POLICY,
-    PublicAccessBlock,
-    rules_of,
-)
+from dynamo.features.access.rules.bucket_rules import ACL, BLOCK, OWNERSHIP, POLICY, rules_of
 from dynamo.features.access.rules.effective_access import (
     SOME_ACTIONS,
     SOME_SETTINGS,
@@ -29,7 +24,6 @@ from dynamo.features.access.rules.effective_access import (
 from dynamo.features.access.rules.extreme_cases import FILE_NAME, NAME_MATCH
 from dynamo.features.access.rules.s3_actions import ACTIONS
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
-from dynamo.rest.anonymous_access import AnonymousAccess, Extent
 
 _PREFIXES_MAX = 4
 """The most prefixes that are told apart. A label must be cheap."""

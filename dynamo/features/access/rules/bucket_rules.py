@@ -5,6 +5,7 @@ from functools import lru_cache
 import attrs
 import msgspec
 
+from dynamo.api.settings import PublicAccessBlock
 from dynamo.features.access.rules.acl import Acl, Ownership, decode_acl, private_acl
 from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX, parse_policy
 from dynamo.features.access.rules.policy_conditions import PolicyError
@@ -17,19 +18,6 @@ POLICY = "policy"
 BLOCK = "public-access"
 OWNERSHIP = "ownership"
 """Name of the bucket configuration entry for S3 Object Ownership."""
-
-
-class PublicAccessBlock(msgspec.Struct, frozen=True):
-    """S3's PublicAccessBlock configuration."""
-
-    block_public_acls: bool = False
-
-    ignore_public_acls: bool = False
-
-    block_public_policy: bool = False
-
-    restrict_public_buckets: bool = False
-    """If the bucket policy is public, ignore its Allow statements."""
 
 
 OPEN = PublicAccessBlock()

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from dynamo.api.settings import CorsRule
 from dynamo.errors import BadRequest
 from dynamo.features.access.rules.patterns import matches_pattern
 
@@ -27,48 +28,34 @@ class InvalidCors(BadRequest):
         self.s3_code = s3_code
 
 
-class CorsRule(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A CORS rule."""
+def rule_matches(rule: CorsRule, origin: str, method: str, headers: Iterable[str] = ()) -> bool:
+    """Return True if the rule allows this origin, method and headers."""
+    return (
+        method in rule.methods
+        and any(matches_pattern(pattern, origin) for pattern in rule.origins)
+        and _allows_headers(rule, (name.lower() for name in headers))
+    )
 
-    origins: tuple[str, ...]
-    """Allowed origins, such as `https://example.com`, each with at most one `*` wildcard."""
 
-    methods: tuple[str, ...]
-    headers: tuple[str, ...] = ()
-    """Allowed request headers, each with at most one `*` wildcard."""
+def _allows_headers(rule: CorsRule, names: Iterable[str]) -> bool:
+    patterns = [pattern.lower() for pattern in rule.headers]
+    return all(any(matches_pattern(pattern, name) for pattern in patterns) for name in names)
 
-    exposed: tuple[str, ...] = ()
-    """Response headers that scripts may read."""
 
-    max_age_s: int | None = None
-    """Seconds for which the browser may cache the preflight response."""
-
-    id: str = ""
-
-    def matches(self, origin: str, method: str, headers: Iterable[str] = ()) -> bool:
-        """Return True if the rule allows this origin, method and headers."""
-        return (
-            method in self.methods
-            and any(matches_pattern(pattern, origin) for pattern in self.origins)
-            and self._allows_headers(name.lower() for name in headers)
-        )
-
-    def _allows_headers(self, names: Iterable[str]) -> bool:
-        patterns = [pattern.lower() for pattern in self.headers]
-        return all(any(matches_pattern(pattern, name) for pattern in patterns) for name in names)
-
-    def response_headers(self, origin: str, *, allows_credentials: bool) -> list[tuple[str, str]]:
-        """Return the Access-Control-* headers for an allowed origin."""
-        allows_any_origin = "*" in self.origins
-        headers = [("Access-Control-Allow-Origin", "*" if allows_any_origin else origin)]
-        if allows_credentials and not allows_any_origin:
-            headers.append(("Access-Control-Allow-Credentials", "true"))
-        headers.append(("Access-Control-Allow-Methods", ", ".join(self.methods)))
-        if self.exposed:
-            headers.append(("Access-Control-Expose-Headers", ", ".join(self.exposed)))
-        if self.max_age_s is not None:
-            headers.append(("Access-Control-Max-Age", str(self.max_age_s)))
-        return headers
+def response_headers_of(
+    rule: CorsRule, origin: str, *, allows_credentials: bool
+) -> list[tuple[str, str]]:
+    """Return the Access-Control-* headers for an allowed origin."""
+    allows_any_origin = "*" in rule.origins
+    headers = [("Access-Control-Allow-Origin", "*" if allows_any_origin else origin)]
+    if allows_credentials and not allows_any_origin:
+        headers.append(("Access-Control-Allow-Credentials", "true"))
+    headers.append(("Access-Control-Allow-Methods", ", ".join(rule.methods)))
+    if rule.exposed:
+        headers.append(("Access-Control-Expose-Headers", ", ".join(rule.exposed)))
+    if rule.max_age_s is not None:
+        headers.append(("Access-Control-Max-Age", str(rule.max_age_s)))
+    return headers
 
 
 _decoder = msgspec.json.Decoder(tuple[CorsRule, ...])
@@ -124,4 +111,4 @@ def find_rule(
 ) -> CorsRule | None:
     """Return the first CORS rule that matches a request, or None."""
     header_names = tuple(headers)
-    return next((rule for rule in rules if rule.matches(origin, method, header_names)), None)
+    return next((rule for rule in rules if rule_matches(rule, origin, method, header_names)), None)

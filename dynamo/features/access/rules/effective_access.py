@@ -11,12 +11,11 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from functools import reduce
 from heapq import heappop, heappush
-from typing import Literal
 
 import attrs
-import msgspec
 from msgspec.structs import replace
 
+from dynamo.api.access import PrefixPermission
 from dynamo.features.access.rules.access_table import AccessTable
 from dynamo.features.access.rules.activities import ACTIVITIES, SETTINGS_ACTIVITIES
 from dynamo.features.access.rules.decision import Decision, decide, owner_of_upload
@@ -43,22 +42,6 @@ UPLOAD_ACTIONS = frozenset(
     ("PutObjectAcl", "PutObjectTagging", "PutObjectRetention", "PutObjectLegalHold")
 )
 """An anonymous client owns a file only while it uploads it, which suffices for these."""
-
-
-class PrefixPermission(msgspec.Struct, frozen=True):
-    """The decision for the names that begin with `prefix`, unless a longer prefix has another."""
-
-    prefix: str
-    allowed: Literal["yes", "no", "conditional"]
-
-    depends_on: tuple[str, ...]
-    """The condition keys, name patterns or other facts that may decide a `conditional` request."""
-
-    reason: str
-    """The deciding statement, grant or ACL. Empty if nothing allows or denies the request."""
-
-    only_actions: tuple[str, ...] = ()
-    """If some actions of the activity are never allowed, the others."""
 
 
 def evaluate_activity(

@@ -11,15 +11,12 @@ older states, so a revoked key never reappears.
     \\0first                             the ID of the first key, which owns ownerless buckets
 """
 
-from typing import Literal, get_args
+from typing import get_args
 
 import msgspec
 
+from dynamo.api.keys import KeyAuthor, RightName, ServiceAccount
 from dynamo.kernel.model.formats.entries import ACCESS_KEY_PREFIX, PERMISSION_PREFIX, RESTRICTED_KEY
-
-RightName = Literal["read", "write", "owner"]
-"""`read` allows getting and listing files; `write` allows storing and deleting them. `owner`
-includes both, plus configuring and deleting the bucket."""
 
 RIGHTS: tuple[RightName, ...] = get_args(RightName)
 
@@ -49,28 +46,6 @@ class KeyPolicy(msgspec.Struct, frozen=True, array_like=True):
     def is_imported(self) -> bool:
         """False if the documents were set in this cluster. Such a document has no name."""
         return bool(self.minio_user) and all(name for name, _ in self.documents)
-
-
-class ServiceAccount(msgspec.Struct, frozen=True):
-    """The origin of an access key that was a service account in MinIO."""
-
-    user: str
-    """The MinIO user to whom it belongs. That is also the ID of the user's own key."""
-
-    name: str = ""
-    """Its name in MinIO. May be empty."""
-
-
-class KeyAuthor(msgspec.Struct, frozen=True):
-    """The client that has set the secret of an access key."""
-
-    subject: str
-    """A person's claim `sub`. Without `issuer`, the kind of client, such as `admin`."""
-
-    issuer: str = ""
-    """The URL of the issuer that has confirmed `subject`."""
-
-    display_name: str = ""
 
 
 class StoredKey(msgspec.Struct, frozen=True, array_like=True):

@@ -9,16 +9,11 @@ from shlex import quote
 
 from msgspec.structs import replace
 
+from dynamo.api.keys import RightName
 from dynamo.features.access.rules.access_table import AccessTable, Action
 from dynamo.features.access.rules.action_names import class_of
 from dynamo.features.access.rules.decision import decide, policy_of
-from dynamo.features.access.rules.entries import (
-    NAME_BYTES_MAX,
-    PREFIX_BYTES_MAX,
-    KeyPolicy,
-    Right,
-    RightName,
-)
+from dynamo.features.access.rules.entries import NAME_BYTES_MAX, PREFIX_BYTES_MAX, KeyPolicy, Right
 from dynamo.features.access.rules.operation import AccessOperation
 from dynamo.features.access.rules.s3_actions import ACTIONS
 

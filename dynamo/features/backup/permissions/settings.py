@@ -5,15 +5,10 @@ from collections.abc import Callable, Iterable
 import msgspec
 from msgspec.structs import astuple, replace
 
+from dynamo.api.settings import PublicAccessBlock
 from dynamo.features.access.rules.acl import Acl, Grant, decode_acl, encode_acl
 from dynamo.features.access.rules.bucket_policy import parse_policy
-from dynamo.features.access.rules.bucket_rules import (
-    ACL,
-    BLOCK,
-    OWNERSHIP,
-    POLICY,
-    PublicAccessBlock,
-)
+from dynamo.features.access.rules.bucket_rules import ACL, BLOCK, OWNERSHIP, POLICY
 from dynamo.features.backup.permissions import statements
 from dynamo.features.backup.permissions.statements import Statement
 from dynamo.features.backup.permissions.stored import (

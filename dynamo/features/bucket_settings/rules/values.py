@@ -1,43 +1,30 @@
 """The values of bucket settings, as `/v1` and the audit log show them."""
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Literal
+from collections.abc import Callable, Mapping
+from typing import Any
 
 import msgspec
-from msgspec import UNSET, UnsetType
 
+from dynamo.api.settings import DefaultRetentionJson, Settings
 from dynamo.features.access.rules import cors
 from dynamo.features.access.rules.bucket_rules import (
     ACL,
     BLOCK,
     OWNERSHIP,
     POLICY,
-    PublicAccessBlock,
     rules_from_properties,
 )
-from dynamo.features.access.rules.cors import CorsRule
 from dynamo.features.feed.rules.subscriptions import NOTIFICATION, REPLICATION
 from dynamo.features.lifecycle.aws_format import rules_to_json
 from dynamo.features.lifecycle.rules import (
     LIFECYCLE,
     decode_rules,
 )
-from dynamo.features.lifecycle.settings import (
-    ExpiryRule,
-    KeptVersions,
-    describe_rules,
-)
-from dynamo.features.object_lock.rules import (
-    Mode,
-    default_retention,
-)
+from dynamo.features.lifecycle.settings import describe_rules
+from dynamo.features.object_lock.rules import default_retention
 from dynamo.features.tags.rules import TAGS, decode_tags
-from dynamo.features.versioning.rules.states import Versioning, versioning_state
-from dynamo.features.website.rules import (
-    WEBSITE,
-    Website,
-    decode_site,
-)
+from dynamo.features.versioning.rules.states import versioning_state
+from dynamo.features.website.rules import WEBSITE, decode_site
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.encryption import ENCRYPTION
 from dynamo.kernel.model.formats.settings import SETTINGS
@@ -51,66 +38,7 @@ from dynamo.kernel.model.merging.merged_settings import (
     list_differing,
     read_settings,
 )
-from dynamo.text.setting_changes import ChangeWarning, SettingChange
-
-
-class _DefaultRetention(msgspec.Struct):
-    """The lock that a new file gets unless its upload specifies one."""
-
-    mode: Mode
-    days: int | None
-    years: int | None
-
-
-class Replication(msgspec.Struct):
-    """The values that requests use, given the cluster's defaults and its number of nodes."""
-
-    n: int
-    r: int
-    w: int
-    quorum: Literal["sloppy", "strict"]
-
-
-class Settings(msgspec.Struct):
-    """The settings of a bucket that the client may read. After a PUT, only those that it sent."""
-
-    versioning: Versioning | UnsetType = UNSET
-    old_versions: KeptVersions | UnsetType | None = UNSET
-    """How long noncurrent versions are retained. None means indefinitely."""
-
-    expiry: list[ExpiryRule] | UnsetType = UNSET
-    other_rules: list[str] | UnsetType = UNSET
-    """The ids of lifecycle rules that `expiry` and `old_versions` cannot express."""
-
-    cors: Sequence[CorsRule] | UnsetType = UNSET
-    encryption: bool | UnsetType = UNSET
-    website: Website | UnsetType | None = UNSET
-    locks: bool | UnsetType = UNSET
-    """True if files can be locked (S3's Object Lock)."""
-
-    public_by_policy: bool | UnsetType = UNSET
-    public_blocked: bool | UnsetType = UNSET
-    lifecycle: dict[str, Any] | UnsetType = UNSET
-    """All lifecycle rules, in AWS's JSON form."""
-
-    policy: str | UnsetType | None = UNSET
-    """The bucket policy as JSON text."""
-
-    default_retention: _DefaultRetention | UnsetType | None = UNSET
-    replication: Replication | UnsetType = UNSET
-    default_n: int | UnsetType = UNSET
-    """The cluster's replication factor."""
-
-    public_access_block: PublicAccessBlock | UnsetType | None = UNSET
-    tags: dict[str, str] | UnsetType = UNSET
-    acl_grants: bool | UnsetType = UNSET
-    """True if the bucket's ACL is not private."""
-
-    ownership: str | UnsetType | None = UNSET
-    """S3's Object Ownership."""
-
-    warnings: list[ChangeWarning] | UnsetType = UNSET
-    """Present only in the response to a change that has any."""
+from dynamo.text.setting_changes import SettingChange
 
 
 def describe_settings(name: str, properties: BucketProperties) -> Settings:
@@ -137,12 +65,12 @@ def describe_settings(name: str, properties: BucketProperties) -> Settings:
     )
 
 
-def _describe_retention(properties: BucketProperties) -> _DefaultRetention | None:
+def _describe_retention(properties: BucketProperties) -> DefaultRetentionJson | None:
     if (retention := default_retention(properties)) is None:
         return None
     if retention.unit == "Days":
-        return _DefaultRetention(retention.mode, retention.count, None)
-    return _DefaultRetention(retention.mode, None, retention.count)
+        return DefaultRetentionJson(retention.mode, retention.count, None)
+    return DefaultRetentionJson(retention.mode, None, retention.count)
 
 
 def list_changes(old: BucketProperties | None, new: BucketProperties) -> list[SettingChange]:

@@ -4,7 +4,7 @@ from random import Random
 
 import attrs
 
-from dynamo.bounds import backoff
+from dynamo.common.bounds import backoff
 from dynamo.kernel.model.formats.proposals import Proposal
 from dynamo.kernel.model.record import Record
 

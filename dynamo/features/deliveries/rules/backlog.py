@@ -16,7 +16,7 @@ from math import inf
 import attrs
 import msgspec
 
-from dynamo.bounds import backoff
+from dynamo.common.bounds import backoff
 from dynamo.features.feed.rules.changes import Change
 
 FAILURES_BEFORE_BACKOFF = 2

@@ -8,9 +8,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import attrs
 
-from dynamo.features.deliveries.rules.deliveries import GAP_WARNING_MS, DeliveryStatus
+from dynamo.api.deliveries import DeliveryStatus
+from dynamo.api.problems import Remedy, Severity
+from dynamo.features.deliveries.rules.deliveries import GAP_WARNING_MS
 from dynamo.features.deliveries.rules.waiting_deletes import describe_waiting_deletes
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy, Severity
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.text.phrases import NAMES_MAX, format_count, format_names, format_seconds
 from dynamo.text.redaction import redact_target_text
 

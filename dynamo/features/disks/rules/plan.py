@@ -4,11 +4,11 @@ from collections.abc import Mapping
 
 import attrs
 
+from dynamo.api.model import DiskSpace
 from dynamo.features.disks.rules.changes import RESERVED_BYTES
 from dynamo.features.erasure_coding.rules.forecast import CodedFilesForecast
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.ring.ring import Ring
-from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.ops.capacity.fit import DiskForecast, DiskUsage, forecast_disks
 
 

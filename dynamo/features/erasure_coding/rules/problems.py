@@ -1,7 +1,8 @@
 """The erasure coding problems that are reported to operators."""
 
+from dynamo.api.problems import Remedy
 from dynamo.kernel.hosts import format_member, host_of
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.text.phrases import format_count, format_size
 
 

@@ -22,7 +22,6 @@ M_MAX = 2
 AFTER_S = 3600
 """The default age at which a file is encoded, in seconds."""
 
-AFTER_S_MAX = 3650 * 86400
 
 _CODE = re.compile(r"([0-9]{1,3})\+([0-9]{1,3})")
 _DOCUMENT = re.compile(r"([0-9]{1,2})\+([12]) ([0-9]{1,10})")

@@ -4,8 +4,8 @@ from typing import Literal
 
 import msgspec
 
+from dynamo.api.model import Author
 from dynamo.errors import CallersFault
-from dynamo.kernel.model.formats.authors import Author
 from dynamo.kernel.model.record import Version
 
 EXPIRED = "::expired"

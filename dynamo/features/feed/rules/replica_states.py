@@ -4,10 +4,11 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from dynamo.api.model import Author
 from dynamo.features.feed.rules.changes import EXPIRED
 from dynamo.features.feed.rules.entries import file_key_of
 from dynamo.kernel.model.documents import text_of
-from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE, Author, author_of, decode_author
+from dynamo.kernel.model.formats.authors import LIFECYCLE_RULE, author_of, decode_author
 from dynamo.kernel.model.formats.merge_attributes import REMOVED, RETENTION
 from dynamo.kernel.model.formats.versions import NULL, VERSION_PREFIX, is_delete_marker, stamp_of
 from dynamo.kernel.model.hybrid_clock import LOGICAL_BITS, wall_ms_of

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping
 
 import attrs
 
+from dynamo.api.issuers import DURATION_S_MAX, DURATION_S_MIN
 from dynamo.errors import BadRequest
 from dynamo.features.access.rules.bucket_policy import (
     POLICY_BYTES_MAX,
@@ -20,8 +21,6 @@ from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.access.rules.session_limits import parse_session_policy
 
 DURATION_S = 3600
-DURATION_S_MIN = 900
-DURATION_S_MAX = 12 * 3600
 IDENTITY_TOKEN_CHARS_MAX = 20_000
 
 _TOKEN_LIFETIME_S_MAX = 7 * 24 * 3600

@@ -1,5 +1,6 @@
 """The logic of a migration that needs no I/O.
 
+routes         the routes that the command calls
 protocol       the requests and responses between the command and a node
 state          what a bucket records about its source, and which source may continue
 entries        reads the source's listings and headers

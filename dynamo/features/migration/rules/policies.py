@@ -7,7 +7,8 @@ from typing import Any
 
 import msgspec
 
-from dynamo.features.access.rules.bucket_rules import OPEN, PublicAccessBlock
+from dynamo.api.settings import PublicAccessBlock
+from dynamo.features.access.rules.bucket_rules import OPEN
 from dynamo.features.access.rules.minio_rules import parse_minio_policy
 from dynamo.features.access.rules.patterns import matches_pattern
 from dynamo.features.access.rules.policy_conditions import PolicyError

@@ -7,11 +7,12 @@ from typing import Annotated
 
 import msgspec
 
+from dynamo.api.model import SettingValue
 from dynamo.features.access.rules.bucket_rules import POLICY
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.migration import MIGRATION_RUN, MIGRATION_STATE
 from dynamo.kernel.model.formats.versions import LOCK, VERSIONING
-from dynamo.kernel.model.merging.merged_settings import Value, read_settings
+from dynamo.kernel.model.merging.merged_settings import read_settings
 
 _Text = Annotated[str, msgspec.Meta(max_length=1024)]
 
@@ -96,22 +97,22 @@ def is_likely_same_bucket(kept_count: int, outdated_count: int) -> bool:
     return kept_count >= outdated_count
 
 
-def digest_setting(value: Value) -> str:
+def digest_setting(value: SettingValue) -> str:
     return blake2b(str(value).encode(), digest_size=8).hexdigest()
 
 
 def choose_settings(
     properties: BucketProperties,
     copied: Mapping[str, str],
-    wanted: Mapping[str, Value],
-) -> tuple[dict[str, Value], dict[str, str], list[str]]:
+    wanted: Mapping[str, SettingValue],
+) -> tuple[dict[str, SettingValue], dict[str, str], list[str]]:
     """Make the settings follow the source's, which are `wanted`, unless they were set here.
 
     Return the changes, the new value of `MigrationState.copied`, and the settings that are kept
     although the source has another value. Versioning always follows, since the versions need it.
     """
     current = read_settings(properties)
-    changes = dict[str, Value]()
+    changes = dict[str, SettingValue]()
     digests = dict(copied)
     kept_names = []
     for name, new in wanted.items():

@@ -17,7 +17,8 @@ from enum import Enum, auto
 import attrs
 from msgspec.structs import replace
 
-from dynamo.features.deliveries.rules.deliveries import EXAMPLE_KEYS_MAX, DeliveryStatus
+from dynamo.api.deliveries import DeliveryStatus
+from dynamo.features.deliveries.rules.deliveries import EXAMPLE_KEYS_MAX
 from dynamo.features.deliveries.rules.problems import is_recent
 from dynamo.features.mirrors.rules.audit_findings import LATE_SHARE, AuditFindings
 from dynamo.features.mirrors.rules.audit_rounds import AuditRounds, Pace

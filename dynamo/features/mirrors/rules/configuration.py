@@ -7,11 +7,11 @@ bucket to a bucket on a remote, and is part of the source bucket's configuration
 import re
 from collections.abc import Container, Sequence
 from hashlib import blake2b
-from typing import Literal
 
 import msgspec
 from msgspec.structs import replace
 
+from dynamo.api.mirrors import Decision
 from dynamo.errors import BadRequest
 from dynamo.features.feed.rules.subscriptions import REPLICATION
 from dynamo.features.mirrors.rules.last_copies import Deletes
@@ -21,8 +21,6 @@ from dynamo.kernel.model.bucket import Bucket, BucketProperties
 MIRRORS_MAX = 20
 """Maximum mirrors per bucket."""
 
-Decision = Literal["fetch", "overwrite"]
-"""How to resolve conflicts when the target is ahead: import its files, or discard them."""
 
 _REMOTE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 _BUCKET_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,254}")

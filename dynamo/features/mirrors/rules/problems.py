@@ -5,7 +5,8 @@ from collections.abc import Iterator
 
 import attrs
 
-from dynamo.features.deliveries.rules.deliveries import DeliveryStatus
+from dynamo.api.deliveries import DeliveryStatus
+from dynamo.api.problems import Remedy
 from dynamo.features.deliveries.rules.problems import (
     ProblemText,
     Statuses,
@@ -18,7 +19,7 @@ from dynamo.features.deliveries.rules.problems import (
     target_problems,
 )
 from dynamo.features.deliveries.rules.waiting_deletes import DAMAGE_REMEDY, describe_waiting_deletes
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.text.phrases import format_count
 
 _MESSAGES = TargetMessages(

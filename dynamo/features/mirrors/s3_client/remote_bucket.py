@@ -11,6 +11,7 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
+from dynamo.api.limits import PARTS_MAX
 from dynamo.features.deliveries.http_client.client import TargetClient
 from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
@@ -20,7 +21,6 @@ from dynamo.features.mirrors.s3_client.errors import (
     FailedRequestInfo,
     StoreRefused,
 )
-from dynamo.features.s3.multipart.stored_parts import PARTS_MAX
 from dynamo.features.s3_client.listing import (
     ListingEntry,
     make_listing_query,

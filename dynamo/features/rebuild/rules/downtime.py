@@ -5,6 +5,8 @@ from collections.abc import Iterable
 import attrs
 import msgspec
 
+from dynamo.api.maintenance import PAUSE_MAX_S
+
 STAGGER_S = 3.0
 """Delay per rank by which the hosts stagger their first attempts."""
 
@@ -14,7 +16,6 @@ STEP_MAX_S = 15.0
 HISTORY_MS = 7 * 86400 * 1000
 """How long after a unit's last eviction the earlier ones still lengthen its wait."""
 
-PAUSE_MAX_S = 7 * 86400
 
 CLOCK_SKEW_S = 60.0
 """How far the clock of the node that has stored a pause may be ahead."""

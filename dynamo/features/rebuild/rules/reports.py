@@ -3,9 +3,10 @@
 from collections.abc import Collection, Iterable, Sequence
 from shlex import join, quote
 
+from dynamo.api.problems import Remedy
 from dynamo.kernel.events import Notice
 from dynamo.kernel.hosts import host_of, is_first
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.text.phrases import format_names, format_seconds
 
 ABOUT = "rebuild"

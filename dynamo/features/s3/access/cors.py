@@ -5,6 +5,7 @@ from xml.etree import ElementTree
 
 import attrs
 
+from dynamo.api.settings import CorsRule
 from dynamo.errors import DynamoError
 from dynamo.features.access.bucket_cors import (
     add_local_cors_headers,
@@ -15,7 +16,6 @@ from dynamo.features.access.bucket_cors import (
 )
 from dynamo.features.access.rules.cors import (
     CORS,
-    CorsRule,
     InvalidCors,
     check_rules,
     decode_rules,

@@ -4,12 +4,12 @@ from typing import get_args
 
 import msgspec
 
+from dynamo.api.settings import PublicAccessBlock
 from dynamo.features.access.rules.acl import Ownership
 from dynamo.features.access.rules.bucket_rules import (
     BLOCK,
     OWNERSHIP,
     POLICY,
-    PublicAccessBlock,
     rules_from_properties,
     rules_of,
 )

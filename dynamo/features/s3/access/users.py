@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 
+from dynamo.api.model import Author
 from dynamo.features.access.rules.acl import decode_acl
 from dynamo.features.access.rules.bucket_rules import ACL, rules_of
 from dynamo.features.access.rules.entries import StoredKey
@@ -11,7 +12,6 @@ from dynamo.features.s3.store import S3Store
 from dynamo.features.s3.xml import element, text_elements
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.documents import Documents, text_of
-from dynamo.kernel.model.formats.authors import Author
 
 Users = Mapping[str, StoredKey]
 

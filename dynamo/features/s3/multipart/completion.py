@@ -5,6 +5,7 @@ from functools import partial
 from itertools import pairwise
 from xml.etree import ElementTree
 
+from dynamo.api.limits import PARTS_MAX
 from dynamo.features.s3.call import S3Call
 from dynamo.features.s3.checksum_sizes import CHECKSUM_SIZES
 from dynamo.features.s3.checksums import (
@@ -18,9 +19,6 @@ from dynamo.features.s3.multipart.assembly import Completion, ListedPart, abort_
 from dynamo.features.s3.multipart.parts import authorize_call, require_customer_key
 from dynamo.features.s3.multipart.pending import (
     PendingUpload,
-)
-from dynamo.features.s3.multipart.stored_parts import (
-    PARTS_MAX,
 )
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, new_version_headers

@@ -14,7 +14,7 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from dynamo.bounds import backoff
+from dynamo.common.bounds import backoff
 from dynamo.errors import DynamoError, NotReady
 from dynamo.features.s3.multipart.stored_parts import (
     UploadName,

@@ -4,6 +4,7 @@ import re
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
 from functools import partial
 
+from dynamo.api.limits import PARTS_MAX
 from dynamo.errors import CallersFault
 from dynamo.features.encryption.service import key_kind
 from dynamo.features.s3.access.arguments import read_arguments
@@ -19,7 +20,6 @@ from dynamo.features.s3.multipart.pending import (
     find_upload,
 )
 from dynamo.features.s3.multipart.permissions import authorize_continuation
-from dynamo.features.s3.multipart.stored_parts import PARTS_MAX
 from dynamo.features.s3.objects import write_response_headers
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Container, Mapping
 import attrs
 from blake3 import blake3
 
+from dynamo.api.limits import PARTS_MAX
 from dynamo.features.old_formats.part_lists import find_part_list
 from dynamo.features.s3.multipart.errors import NoSuchUpload
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES, StoredBody
@@ -22,7 +23,6 @@ from dynamo.kernel.model.formats.upload_names import (
 from dynamo.kernel.model.record import Version
 from dynamo.runtime.outcomes import gather_in_batches, gather_results
 
-PARTS_MAX = 10_000
 _PAGE_MAX = 1000
 
 DELETES_MAX = 64

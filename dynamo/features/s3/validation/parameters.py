@@ -125,7 +125,7 @@ def check_parameters(call: S3Call, operation: str, sub_resources: Collection[str
 
 def _reject_rest_link(call: S3Call) -> None:
     """Reject a link for `/v1` with limits. Its signature is valid here if it names no port."""
-    has_limits = not UPLOAD_LIMITS.keys().isdisjoint(call.query)
+    has_limits = not UPLOAD_LIMITS.isdisjoint(call.query)
     if has_limits and unquote_to_bytes(call.request.head.path).startswith(b"/v1/buckets/"):
         raise BadRequest(
             "misdirected", "This URL is for the port of the REST API, not for S3.", 421

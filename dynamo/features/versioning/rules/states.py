@@ -1,11 +1,8 @@
 """The names that `/v1` has for the states of versioning."""
 
-from typing import Literal
-
+from dynamo.api.versions import Versioning
 from dynamo.features.versioning.rules.file_versions import versioning_of
 from dynamo.kernel.model.bucket import BucketProperties
-
-Versioning = Literal["off", "on", "paused"]
 
 STATES: dict[str, Versioning] = {"": "off", "Enabled": "on", "Suspended": "paused"}
 

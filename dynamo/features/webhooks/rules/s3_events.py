@@ -13,7 +13,7 @@ from urllib.parse import quote_plus
 
 import msgspec
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.features.feed.rules.changes import Change
 from dynamo.features.webhooks.rules.notification import (
     COPY,

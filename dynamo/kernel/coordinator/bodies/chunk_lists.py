@@ -11,7 +11,7 @@ from operator import itemgetter
 
 from twisted.internet.defer import Deferred
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.errors import MissingChunks, QuorumNotMet
 from dynamo.kernel.coordinator.replication import ReplicationContext
 from dynamo.kernel.model.chunk_spans import ChunkList

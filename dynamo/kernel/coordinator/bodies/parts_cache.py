@@ -8,7 +8,7 @@ changes.
 from bisect import bisect_left, bisect_right
 from itertools import accumulate
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.kernel.model.formats.parts import Part
 
 PARTS_MAX = 50_000

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping
 
 import attrs
 
-from dynamo.bounds import backoff
+from dynamo.common.bounds import backoff
 from dynamo.kernel.gossip.swim.dissemination import Disseminator
 from dynamo.kernel.gossip.swim.effects import OperatorNotice, StartPushPull
 from dynamo.kernel.gossip.swim.introductions import MemberVerifier

@@ -18,7 +18,7 @@ its seeds have led to.
 from collections.abc import Iterable
 from zlib import crc32
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.kernel.gossip.swim.effects import ClusterMet, OperatorNotice
 from dynamo.kernel.gossip.swim.member import MemberRecord
 from dynamo.kernel.gossip.swim.messages import State

@@ -6,7 +6,7 @@ from typing import Any
 
 import attrs
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.kernel.gossip.swim.effects import (
     Effect,
     Event,

@@ -6,7 +6,7 @@ every request.
 
 from functools import partial
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring, RingMember
 from dynamo.runtime.single_flight import SingleFlight

@@ -57,7 +57,7 @@ from random import Random
 
 import attrs
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.errors import NotReady, PeerProtocolError
 from dynamo.kernel.gossip.swim.liveness_rules import MEMBERS_MAX
 from dynamo.kernel.interfaces import Peer, Replica

@@ -10,6 +10,7 @@ from urllib.parse import unquote
 
 import msgspec
 
+from dynamo.api.model import Author
 from dynamo.kernel.model.formats.metadata import AUTHOR_META
 from dynamo.kernel.model.record import Version
 
@@ -19,19 +20,6 @@ LIFECYCLE_RULE = "lifecycle"
 MIRROR = "mirror"
 
 _CACHE_SIZE = 1024
-
-
-class Author(msgspec.Struct, frozen=True):
-    """The client or rule that created a version or delete marker."""
-
-    kind: str
-    """`key`, `nobody` for an anonymous client, `lifecycle` for a rule, or `mirror`."""
-
-    key: str = ""
-    """The id of the access key that the client or mirror used."""
-
-    name: str = ""
-    """The access key's name at the time of the write."""
 
 
 @lru_cache(maxsize=_CACHE_SIZE)

@@ -44,6 +44,7 @@ import attrs
 import msgspec
 from msgspec.structs import replace
 
+from dynamo.api.model import SettingDifference, SettingValue
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.settings import CONFLICT
 from dynamo.kernel.model.merging.merged_settings import (
@@ -51,7 +52,6 @@ from dynamo.kernel.model.merging.merged_settings import (
     PROPERTY_DEFAULTS,
     Settings,
     Terms,
-    Value,
     choose_safe_value,
     is_configured,
     list_differing,
@@ -66,15 +66,6 @@ GRANTS = "grants"
 
 GRANTS_MAX = 200
 """How many grants of each side a conflict records."""
-
-
-class SettingDifference(msgspec.Struct, frozen=True):
-    """A setting's values in the two clusters and after their merge. Null means the default."""
-
-    setting: str
-    older: Value
-    younger: Value
-    current: Value
 
 
 class MergeConflict(msgspec.Struct, frozen=True):
@@ -298,7 +289,7 @@ def _write_conflict(
     state: Bucket,
     older: _Side,
     younger: _Side,
-    values: dict[str, Value],
+    values: dict[str, SettingValue],
     differences: list[SettingDifference],
     stamp: int,
 ) -> Bucket:
@@ -343,6 +334,6 @@ def _compare_grants(older: BucketFacts, younger: BucketFacts) -> SettingDifferen
     return SettingDifference(GRANTS, *map(_encode_grants, (first, second, current)))
 
 
-def _encode_grants(names: frozenset[str]) -> Value:
+def _encode_grants(names: frozenset[str]) -> SettingValue:
     grants = sorted(names)[:GRANTS_MAX]
     return msgspec.json.encode(grants).decode() if grants else None

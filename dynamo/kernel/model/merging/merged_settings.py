@@ -12,14 +12,12 @@ from typing import Any
 
 from msgspec.structs import asdict, replace
 
+from dynamo.api.model import SettingValue
 from dynamo.kernel.model.bucket import Bucket, BucketProperties
 from dynamo.kernel.model.formats.settings import BOOKKEEPING, SETTINGS
 from dynamo.kernel.model.formats.versions import LOCK, LOCK_WITHOUT_DEFAULT, VERSIONING
 
-Value = str | int | None
-"""The value of a setting. None stands for its default."""
-
-Settings = Mapping[str, Value]
+Settings = Mapping[str, SettingValue]
 
 HARMLESS = frozenset(name for name in SETTINGS if SETTINGS[name].merge == "older silently")
 """The settings that affect no stored file. The older cluster's stay, and are not reported."""
@@ -58,7 +56,7 @@ def is_configured(bucket: Bucket) -> bool:
     return not read_settings(bucket.properties).keys() <= _OF_CREATION
 
 
-def read_settings(properties: BucketProperties) -> dict[str, Value]:
+def read_settings(properties: BucketProperties) -> dict[str, SettingValue]:
     """Return the settings that do not have their default."""
     return {
         name: value
@@ -93,7 +91,9 @@ def list_differing(first: Settings, second: Settings) -> list[str]:
     return sorted(name for name in {*first, *second} if first.get(name) != second.get(name))
 
 
-def choose_safe_value(name: str, older: Value, younger: Value, default_n: int) -> Value:
+def choose_safe_value(
+    name: str, older: SettingValue, younger: SettingValue, default_n: int
+) -> SettingValue:
     """Return the value of a setting that harms the files of neither cluster."""
     if older == younger:
         return older
@@ -109,9 +109,9 @@ def choose_safe_value(name: str, older: Value, younger: Value, default_n: int) -
     return _COMBINERS[name](older, younger)
 
 
-def list_lasting_settings(kept: Settings, replaced: Settings) -> dict[str, Value]:
+def list_lasting_settings(kept: Settings, replaced: Settings) -> dict[str, SettingValue]:
     """Return the changes to `kept` that the files of a bucket with other settings need."""
-    values: dict[str, Value] = {
+    values: dict[str, SettingValue] = {
         name: LEAST_VALUES[name] for name in (LEAST_VALUES.keys() & replaced) - kept.keys()
     }
     return values | {VERSIONING: "Enabled"} if LOCK in values else values
@@ -123,26 +123,26 @@ def has_new_allow(old_policy: str, new_policy: str) -> bool:
     return any(s not in old and s.get("Effect") != "Deny" for s in new)
 
 
-def _prefer(safest: str, older: Value, younger: Value) -> Value:
+def _prefer(safest: str, older: SettingValue, younger: SettingValue) -> SettingValue:
     return safest if younger == safest else older or younger
 
 
-def _keep_stricter_quorum(older: Value, younger: Value) -> Value:
+def _keep_stricter_quorum(older: SettingValue, younger: SettingValue) -> SettingValue:
     return max(older, younger, key=("sloppy", None, "strict").index)
 
 
-def _keep_lock_enabled(older: Value, younger: Value) -> Value:
+def _keep_lock_enabled(older: SettingValue, younger: SettingValue) -> SettingValue:
     """Keep existing locks. The younger default retention would lock the older cluster's files."""
     return older or LOCK_WITHOUT_DEFAULT
 
 
-def _join_blocks(older: str | None, younger: str | None) -> Value:
+def _join_blocks(older: str | None, younger: str | None) -> SettingValue:
     first, second = map(_decode_object, (older, younger))
     flags = {name: bool(first.get(name) or second.get(name)) for name in first | second}
     return json.dumps(flags, separators=(",", ":"))
 
 
-def _intersect_policies(older: str | None, younger: str | None) -> Value:
+def _intersect_policies(older: str | None, younger: str | None) -> SettingValue:
     """Keep every Deny, and the statements that both policies have."""
     policies = [_decode_object(older), _decode_object(younger)]
     first, second = map(_list_statements, policies)
@@ -170,7 +170,7 @@ def _list_statements(policy: dict[str, Any]) -> list[dict[str, Any]]:
     return statements if isinstance(statements, list) else [statements]
 
 
-_COMBINERS: Mapping[str, Callable[[Any, Any], Value]] = {
+_COMBINERS: Mapping[str, Callable[[Any, Any], SettingValue]] = {
     "quorum": _keep_stricter_quorum,
     VERSIONING: partial(_prefer, "Enabled"),
     LOCK: _keep_lock_enabled,

@@ -11,6 +11,7 @@ from typing import Literal, NamedTuple
 
 import attrs
 
+from dynamo.api.model import ClientApi, RequestKind
 from dynamo.kernel.coordinator.quorum_options import QuorumOptions
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.quorum.counting import majority
@@ -19,10 +20,8 @@ from dynamo.kernel.redundancy.rules.participants import Impairment, Participant,
 from dynamo.kernel.redundancy.rules.shards import FragmentPlacement
 from dynamo.kernel.ring.ring import Ring
 
-RequestKind = Literal["read", "write", "list"]
 REQUEST_KINDS: tuple[RequestKind, ...] = ("read", "write", "list")
 
-ClientApi = Literal["rest", "s3"]
 CLIENT_APIS: tuple[ClientApi, ...] = ("rest", "s3")
 
 Replica = tuple[str, int, int]

@@ -3,16 +3,13 @@
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import accumulate, product
-from typing import Literal
 
 import attrs
 
+from dynamo.api.model import FileState
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.redundancy_messages import FileRef, Holding, Shard, ShardSet
-
-FileState = Literal["healthy", "degraded", "unavailable", "lost", "deleted"]
-"""A file's health. `lost` requires responses from all members, and no inconclusive read error."""
 
 
 @attrs.frozen

@@ -8,20 +8,20 @@ bound, "degraded" and "unavailable" the upper.
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import cached_property
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 import attrs
 
+from dynamo.api.model import RedundancyState, RequestKind
 from dynamo.kernel.hosts import format_member
-from dynamo.kernel.redundancy.rules.availability import ClusterAvailability, RequestKind
+from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
 from dynamo.kernel.redundancy.rules.failure_domains import FailureDomains
 from dynamo.kernel.redundancy.rules.shards import FragmentPlacement, count_tolerable_failures
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.wire.redundancy_messages import MemberReport, PlacementFinding
 from dynamo.text.phrases import NAMES_MAX, format_names
 
-State = Literal["healthy", "unknown", "degraded", "unavailable"]
-STATES: tuple[State, ...] = ("healthy", "unknown", "degraded", "unavailable")
+STATES: tuple[RedundancyState, ...] = ("healthy", "unknown", "degraded", "unavailable")
 """Partition health states, from best to worst."""
 
 IS_RECOVERING = "is still copying its data, and cannot finish while an owner is down"
@@ -31,7 +31,7 @@ AWAITS_HINTS = "is up, but may have missed writes for which the lost node or dis
 class RedundancyGrade(NamedTuple):
     """The health and failure tolerance of a partition, bucket or cluster."""
 
-    state: State
+    state: RedundancyState
     spare: int
     """Verified number of tolerable host failures. Negative if the data may be unreadable."""
 
@@ -99,7 +99,7 @@ class Survey:
         return grades
 
     @cached_property
-    def counts(self) -> dict[State, int]:
+    def counts(self) -> dict[RedundancyState, int]:
         """The number of partitions in each state."""
         counter = Counter(grade.state for grade in self.partitions)
         return {state: counter[state] for state in STATES}

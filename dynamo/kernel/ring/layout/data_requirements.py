@@ -19,10 +19,10 @@ from collections.abc import Callable, Collection, Iterable
 import attrs
 import msgspec
 
+from dynamo.api.model import Moving, Progress
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.ring.layout.layout import keeps_majorities
-from dynamo.kernel.ring.recovery import Progress
 from dynamo.kernel.ring.ring import Ring
 from dynamo.kernel.ring.source_evidence import Pair
 
@@ -31,22 +31,6 @@ TRANSFERS_MAX = 32
 
 TASK_PAUSED_MESSAGE = "The task transfer is paused."
 """Part of `TransferReport.why`. Peers look for the text; do not change it."""
-
-
-class Moving(msgspec.Struct, frozen=True, rename={"source": "from", "target": "to"}):
-    """The transfer of one partition from one member to another."""
-
-    source: str
-    target: str
-    partition: int
-    bytes: int
-    """Bytes transferred so far."""
-
-    bytes_per_second: float
-    """Rate over the whole transfer."""
-
-    seconds_left: float | None
-    """The estimated remaining time, or None if unknown."""
 
 
 class DrainProgress(msgspec.Struct, frozen=True):

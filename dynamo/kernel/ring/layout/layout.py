@@ -24,14 +24,12 @@ from typing import Literal
 
 import msgspec
 
+from dynamo.api.model import Stage
 from dynamo.kernel.hosts import host_of, hosts_of, is_first, matches_member_or_host, members_by_host
 from dynamo.kernel.ring.ring import RingMember
 
 BIRTH_BITS = 48
 """The number of random low bits in a cluster id. The high bits count the additional founders."""
-
-Stage = Literal["steady", "coming", "going"]
-"""`coming`: the second ring is pending. `going`: it is the old one, which is draining."""
 
 
 class Layout(msgspec.Struct, frozen=True, array_like=True, dict=True):

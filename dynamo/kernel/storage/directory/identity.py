@@ -7,6 +7,7 @@ same actor would issue the same dots and lose data, so a copy must not act as th
 import os
 from random import Random
 
+from dynamo.common.paths import ABSENT_ERRORS
 from dynamo.errors import DynamoError
 from dynamo.kernel.model.actors import node_of, random_epoch
 from dynamo.kernel.ring.layout.layout import Layout
@@ -20,7 +21,6 @@ from dynamo.kernel.storage.records.record_reader import RecordReader
 from dynamo.kernel.storage.state.layout_store import LayoutStore
 from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.log import make_logger
-from dynamo.runtime.paths import ABSENT_ERRORS
 
 log = make_logger()
 

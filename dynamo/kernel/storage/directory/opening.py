@@ -13,6 +13,7 @@ from random import Random
 
 import attrs
 
+from dynamo.common.paths import exists, has_entries, lexists
 from dynamo.errors import Corrupt, DynamoError
 from dynamo.kernel.hosts import hosts_of
 from dynamo.kernel.model.actors import node_of, random_epoch
@@ -56,7 +57,6 @@ from dynamo.kernel.storage.state.standing_store import SUCCESSOR_ROW
 from dynamo.kernel.storage.state.store_format import check_format, highest_format
 from dynamo.log import make_logger
 from dynamo.runtime.node_reactor import INodeReactor
-from dynamo.runtime.paths import exists, has_entries, lexists
 
 STORE_ID_KEY = b"store"
 RUN_ID_KEY = b"run"

@@ -24,6 +24,7 @@ import attrs
 from blake3 import blake3
 from twisted.internet.defer import Deferred, succeed
 
+from dynamo.common.paths import has_entries
 from dynamo.errors import Corrupt, MissingChunks, StorageFault, StorageFull
 from dynamo.kernel.storage.disk import chunk_files
 from dynamo.kernel.storage.disk.bulk_sync import BulkFileSyncer
@@ -49,7 +50,6 @@ from dynamo.kernel.storage.disk.quarantine import QUARANTINE, UNCLAIMED
 from dynamo.kernel.storage.disk.staging import StagedChunk, StagingArea
 from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker
 from dynamo.kernel.storage.disk.warm_chunks import RANGE_BYTES_MAX, WarmChunkReader, read_ahead
-from dynamo.runtime.paths import has_entries
 from dynamo.runtime.worker_threads import Executor
 
 DIGEST_BYTES = 32

@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from dynamo.runtime.paths import exists, list_matching
+from dynamo.common.paths import exists, list_matching
 
 BLOCK_DEVICES = Path("/sys/dev/block")
 

@@ -14,6 +14,8 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.python.failure import Failure
 
+from dynamo.api.model import DiskSpace
+from dynamo.common.paths import is_dir
 from dynamo.errors import StorageFault, StorageFull
 from dynamo.kernel.ring.capacity import HEADROOM_MAX
 from dynamo.kernel.storage.disk.chunks import Chunks, FileChunks
@@ -34,10 +36,8 @@ from dynamo.kernel.storage.disk.quarantine import find_quarantined_data
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.disk.warm_chunks import WarmChunkReader
 from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
-from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.blocked_threads import BlockedThreadDetector, IoWaits
 from dynamo.runtime.node_reactor import INodeReactor
-from dynamo.runtime.paths import is_dir
 from dynamo.runtime.worker_threads import Executor, WorkerThreads
 from dynamo.text.phrases import format_size
 

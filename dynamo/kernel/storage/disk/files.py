@@ -18,10 +18,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from dynamo.api.model import DiskSpace
+from dynamo.common.paths import is_dir, is_file, lexists
 from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.devices import identify_file_system
-from dynamo.kernel.wire.node_info import DiskSpace
-from dynamo.runtime.paths import is_dir, is_file, lexists
 from dynamo.runtime.process_limits import HUGE_PAGE_BYTES
 
 BLOCK_BYTES = 4096

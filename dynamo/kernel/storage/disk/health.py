@@ -11,11 +11,11 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail
 from twisted.python.failure import Failure
 
+from dynamo.api.model import DiskSpace
 from dynamo.errors import Corrupt, MissingChunks, NotReady, Overloaded, StorageFault, StorageFull
 from dynamo.kernel.storage.disk.files import WriteFault
 from dynamo.kernel.storage.disk.quarantined_data import QuarantinedData
 from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker
-from dynamo.kernel.wire.node_info import DiskSpace
 from dynamo.runtime.worker_threads import Executor
 
 FAULT_REPORTED_S = 30.0

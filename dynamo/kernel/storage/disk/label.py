@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
-from dynamo.runtime.atomic_file import replace_file, sync_directory
+from dynamo.common.atomic_file import replace_file, sync_directory
 
 LABEL_FOLDER = "chunks/label"
 

@@ -27,6 +27,7 @@ from typing import Any
 
 import lmdb
 
+from dynamo.common.atomic_file import sync_directory
 from dynamo.errors import Corrupt, StorageFault, StorageFull
 from dynamo.kernel.storage.disk.changed_rows import ChangedKeys, RowBeforeImages
 from dynamo.kernel.storage.disk.engine import Job, LeafPageRun, StoreUsage, TouchedPages, View
@@ -55,7 +56,6 @@ from dynamo.kernel.storage.disk.path_checks import PathReplacementDetector
 from dynamo.kernel.storage.disk.reserve import SpaceReserve
 from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker
 from dynamo.kernel.storage.disk.transaction import commit_jobs, is_freeing_job
-from dynamo.runtime.atomic_file import sync_directory
 
 VIEW_COMMITS_MAX = 4096
 """A view that stays open for this many commits is considered leaked, and is closed."""

@@ -9,13 +9,13 @@ import shutil
 from contextlib import suppress
 from pathlib import Path
 
+from dynamo.common.paths import exists, lexists, list_matching
 from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.files import bytes_free, disk_space
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
 from dynamo.kernel.storage.disk.path_checks import PathReplacementDetector
 from dynamo.kernel.storage.disk.spare_copies import SPARE_PREFIX, SpareCopies
 from dynamo.kernel.storage.disk.volatile_places import find_added_risk
-from dynamo.runtime.paths import exists, lexists, list_matching
 
 COPY_SUFFIX = ".compacting"
 """The suffix of the directory beside the data file that holds the copy."""

@@ -4,10 +4,10 @@ import os
 import threading
 from collections.abc import Callable
 
+from dynamo.common.atomic_file import sync_directory
+from dynamo.common.paths import ABSENT_ERRORS, is_dir
 from dynamo.errors import StorageFault
 from dynamo.kernel.storage.disk.files import is_disk_full
-from dynamo.runtime.atomic_file import sync_directory
-from dynamo.runtime.paths import ABSENT_ERRORS, is_dir
 
 
 class PathReplacementDetector:

@@ -5,9 +5,9 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
+from dynamo.common.paths import exists, has_entries, list_matching
 from dynamo.kernel.storage.disk.chunk_files import parse_digest
 from dynamo.kernel.storage.disk.quarantined_data import QuarantinedData, QuarantinedStore
-from dynamo.runtime.paths import exists, has_entries, list_matching
 
 DAMAGED_PREFIX = "damaged-"
 """The prefix of the numbered directories in `store/` that hold corrupt data files."""

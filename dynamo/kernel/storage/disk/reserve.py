@@ -10,14 +10,14 @@ Leaving space free is not enough, because other programs may use it.
 import os
 from contextlib import suppress
 
+from dynamo.common.atomic_file import sync_directory
+from dynamo.common.paths import exists
 from dynamo.kernel.storage.disk.files import (
     bytes_free,
     preallocate_range,
     write_file,
     writes_in_place,
 )
-from dynamo.runtime.atomic_file import sync_directory
-from dynamo.runtime.paths import exists
 
 BALLAST_FOLDER = "reserve"
 BALLAST_FILE_BYTES = 2 << 20

@@ -17,9 +17,9 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
+from dynamo.common.atomic_file import replace_file, sync_directory
+from dynamo.common.paths import exists, list_matching
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE
-from dynamo.runtime.atomic_file import replace_file, sync_directory
-from dynamo.runtime.paths import exists, list_matching
 
 SPARE_PREFIX = "dynamo-store-"
 """The prefix of the directories of the copies."""

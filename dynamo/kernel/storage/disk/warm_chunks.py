@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.kernel.storage.disk import chunk_files
 from dynamo.kernel.storage.disk.lmdb_pages import CAN_READ_NOWAIT, read_nowait
 

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 import attrs
 
-from dynamo.bounds import BoundedMap
+from dynamo.common.bounds import BoundedMap
 from dynamo.kernel.model.dead_keys import DeadRule
 from dynamo.kernel.model.folders import AFTER_COLOCATED, position_before
 from dynamo.kernel.storage.records.hooks import RecordChange

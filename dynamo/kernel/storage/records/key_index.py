@@ -18,10 +18,10 @@ from operator import itemgetter
 import msgspec
 from twisted.internet.defer import Deferred
 
+from dynamo.api.partitions import position
 from dynamo.errors import Corrupt
 from dynamo.kernel.merkle import TreeShape, fingerprint
 from dynamo.kernel.model.record import Record
-from dynamo.kernel.ring.ring import position
 from dynamo.kernel.storage.disk.engine import Transaction, View
 from dynamo.kernel.storage.disk.group_commit import GroupCommitter
 from dynamo.kernel.storage.disk.transaction import frees_space

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import attrs
 
+from dynamo.common.paths import lexists
 from dynamo.errors import Corrupt
 from dynamo.kernel.storage.bucket_table import COPIES_KEY
 from dynamo.kernel.storage.disk.lmdb_file import LmdbFileParser, MetaPage, UnreadableRange
@@ -20,7 +21,6 @@ from dynamo.kernel.storage.records import actor_epochs
 from dynamo.kernel.storage.records.key_index import CHANGES, CHANGES_CODEC
 from dynamo.kernel.storage.row_codec import META
 from dynamo.kernel.storage.state import layout_store, node_state
-from dynamo.runtime.paths import lexists
 
 SMALL_FILE_BYTES = 8 << 20
 """A file up to this size is read completely at each start."""

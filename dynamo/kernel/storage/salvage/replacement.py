@@ -13,6 +13,8 @@ from pathlib import Path
 
 import attrs
 
+from dynamo.common.atomic_file import sync_directory
+from dynamo.common.paths import exists
 from dynamo.errors import Corrupt, StorageFull
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.files import bytes_free, is_disk_full, write_file
@@ -37,8 +39,6 @@ from dynamo.kernel.storage.salvage.rebuild import RebuildOutcome, StoreRebuilder
 from dynamo.kernel.storage.salvage.recheck import REBUILT_FROM
 from dynamo.kernel.storage.state import layout_store, node_state, store_format
 from dynamo.kernel.storage.state.standing_store import SERVED_ROW
-from dynamo.runtime.atomic_file import sync_directory
-from dynamo.runtime.paths import exists
 from dynamo.text.phrases import format_count, format_size
 
 WORK_FOLDER = "rebuilding"

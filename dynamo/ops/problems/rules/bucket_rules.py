@@ -3,8 +3,9 @@
 from collections.abc import Iterator, Sequence
 from shlex import quote
 
+from dynamo.api.problems import Remedy
 from dynamo.kernel.redundancy.rules.availability import AvailabilityForecast, LowerQuorumSuggestion
-from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Remedy
+from dynamo.ops.problems.rules.snapshot import HealthSnapshot
 from dynamo.text.phrases import format_count, format_names
 
 SENTENCES_MAX = 4

@@ -2,7 +2,8 @@
 
 from collections.abc import Iterable, Iterator
 
-from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Problem, Remedy
+from dynamo.api.problems import Remedy
+from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Problem
 from dynamo.text.phrases import format_count, format_names
 
 EXPIRY_WARNING_S = 14 * 86400.0

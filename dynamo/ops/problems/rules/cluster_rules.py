@@ -8,6 +8,8 @@ from shlex import join, quote
 
 from msgspec.structs import replace
 
+from dynamo.api.problems import Remedy
+from dynamo.api.redundancy import Partitions
 from dynamo.kernel.hosts import format_member, host_of, members_by_host
 from dynamo.kernel.quorum.counting import majority
 from dynamo.kernel.wire.protocol import UPGRADE_ADVICE
@@ -37,13 +39,7 @@ from dynamo.ops.problems.rules.rejoin_rules import (
     rejecting_seed_problems,
     secret_remedy,
 )
-from dynamo.ops.problems.rules.snapshot import (
-    HealthSnapshot,
-    Partitions,
-    PeerSnapshot,
-    Problem,
-    Remedy,
-)
+from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot, Problem
 from dynamo.ops.problems.rules.speed_rules import (
     DOWN_GRACE_S,
     SLOWNESS_CODES,

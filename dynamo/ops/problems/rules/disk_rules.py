@@ -4,8 +4,9 @@ import errno
 import re
 from collections.abc import Iterator
 
+from dynamo.api.problems import Remedy, Severity
 from dynamo.ops.capacity.rules import DAY_S, WEEK_S
-from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot, Problem, Remedy, Severity
+from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot, Problem
 from dynamo.ops.problems.rules.space_advice import (
     advise_on_others,
     advise_on_space,

@@ -3,7 +3,8 @@
 This is no problem of its own, because the name of a container disappears whenever it restarts.
 """
 
-from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot, Remedy
+from dynamo.api.problems import Remedy
+from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot
 from dynamo.text.phrases import format_names
 
 

@@ -8,9 +8,10 @@ from shlex import quote
 
 import attrs
 
+from dynamo.api.problems import Remedy
 from dynamo.kernel.hosts import host_of, members_by_host, process_index_of
 from dynamo.kernel.ring.layout.host_disks import SANDBOX_FAULT, HostDisk
-from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot, Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot, Problem
 from dynamo.ops.problems.rules.speed_rules import slowness_remedy
 from dynamo.text.phrases import format_names, format_size
 from dynamo.text.systemd import suggest_unit_change

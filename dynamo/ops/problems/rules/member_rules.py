@@ -2,9 +2,10 @@
 
 from collections.abc import Iterator
 
+from dynamo.api.problems import Remedy
 from dynamo.kernel.model.size_limits import VERSIONS_MANY, VERSIONS_MAX
 from dynamo.ops.problems.rules.dns_rules import describe_unresolved, dns_remedies, is_hidden_by_dns
-from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot, Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot, Problem
 from dynamo.text.phrases import format_count, format_names
 from dynamo.text.releases import release_sort_key
 

@@ -3,9 +3,10 @@
 These problems are notes, because one team's quota must not change an exit status or stop a rollout.
 """
 
+from dynamo.api.problems import Remedy
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import has_versions
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.text.bucket_kinds import format_bucket_set
 from dynamo.text.commands import format_bucket_command
 from dynamo.text.phrases import format_count, format_size

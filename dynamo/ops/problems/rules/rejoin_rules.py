@@ -2,8 +2,9 @@
 
 from collections.abc import Iterable, Iterator
 
+from dynamo.api.problems import Remedy
 from dynamo.ops.problems.rules.certificate_rules import list_expired, renewal_remedy
-from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Problem
 from dynamo.text.phrases import format_names
 
 _CHECK_TLS = Remedy("If the secrets are equal, compare cluster.tls and cluster.name.")

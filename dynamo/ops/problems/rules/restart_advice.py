@@ -9,7 +9,8 @@ from itertools import takewhile
 
 from msgspec.structs import replace
 
-from dynamo.ops.problems.rules.snapshot import Problem, Remedy
+from dynamo.api.problems import Remedy
+from dynamo.ops.problems.rules.snapshot import Problem
 
 _RESTART = re.compile(r"(?<![\w/.-])(restarts?|stop|dynamo disk add)(?![\w/-])", re.IGNORECASE)
 """A node restarts for its first added disk."""

@@ -7,13 +7,12 @@ from typing import Literal
 import attrs
 import msgspec
 
+from dynamo.api.problems import Remedy, Severity
+from dynamo.api.redundancy import Partitions
 from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
 from dynamo.kernel.ring.layout.host_disks import HostDisk
 from dynamo.kernel.storage.disk.quarantined_data import QuarantinedData
 from dynamo.kernel.wire.speed import SpeedReport
-
-Severity = Literal["note", "warn", "bad"]
-"""Problem severity. `bad` means that a file cannot be read or written, or may be lost."""
 
 WORSE_FORMS: Mapping[str, frozenset[str]] = {
     "copies_missing": frozenset(("partitions_unreadable", "quorum_lost")),
@@ -39,27 +38,6 @@ class ServiceLevel(IntEnum):
     DELETES = 2
     """Its disk is full."""
     WRITES = 3
-
-
-class Remedy(msgspec.Struct, frozen=True):
-    """A way to solve a problem."""
-
-    text: str
-    command: str = ""
-    """A shell command, or ""."""
-
-
-class Subject(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Something that the message of a problem names."""
-
-    kind: str
-    """`file`, `upload`, `incomplete_member`, `failing_member` or `damaged_bucket`, so far."""
-
-    name: str
-    """The key of a file or an upload, or the name of a member or a bucket."""
-
-    id: str = ""
-    """The id of an upload."""
 
 
 class Problem(msgspec.Struct, frozen=True):
@@ -90,53 +68,6 @@ class Problem(msgspec.Struct, frozen=True):
 
 TimedProblem = tuple[Problem, float]
 """A problem, and the time when it began, in seconds since the epoch."""
-
-
-@attrs.frozen
-class Partitions:
-    """The number of partitions in each redundancy state."""
-
-    whole: int = 0
-    """Healthy partitions, with all replicas."""
-
-    short: int = 0
-    """Degraded partitions, which can still be read."""
-
-    unreadable: int = 0
-    """Unavailable partitions, with too few replicas to be read."""
-
-    unknown: int = 0
-    """Partitions whose replicas or fragments have not been verified."""
-
-
-class ToleratedFailures(msgspec.Struct, frozen=True):
-    """How many more nodes may fail."""
-
-    durability: int
-    """Further node failures that lose no data. -1 if some data is missing or not verified."""
-
-    availability: int
-    """Further node failures that fail no request. -1 if some requests fail now.
-
-    S3 requests, which need a strict quorum, count in the buckets that are used through S3.
-    """
-
-    s3_availability: int | msgspec.UnsetType = msgspec.UNSET
-    """The same if all buckets were used through S3. Omitted if no node has an S3 port."""
-
-
-class FailureTolerance(ToleratedFailures, frozen=True):
-    """How many more nodes may fail. Nodes that share a disk fail together."""
-
-    shared_disks: tuple[tuple[str, ...], ...] | msgspec.UnsetType = msgspec.UNSET
-    """The groups of running nodes that share a disk. Omitted if there are none."""
-
-    separately: ToleratedFailures | msgspec.UnsetType = msgspec.UNSET
-    """The figures if the shared disks keep working. Omitted if there are none."""
-
-    unverified: bool | msgspec.UnsetType = msgspec.UNSET
-    """True if `durability` is -1 while reports of running nodes are outstanding, and no data is
-    known to be missing. Omitted otherwise."""
 
 
 @attrs.frozen(kw_only=True)

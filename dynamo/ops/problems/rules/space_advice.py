@@ -3,13 +3,8 @@
 import shlex
 from collections.abc import Iterator
 
-from dynamo.ops.problems.rules.snapshot import (
-    DiskState,
-    HealthSnapshot,
-    HolderKind,
-    Remedy,
-    SpaceHolder,
-)
+from dynamo.api.problems import Remedy
+from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot, HolderKind, SpaceHolder
 from dynamo.text.commands import format_bucket_command
 from dynamo.text.phrases import format_count, format_names, format_size
 

@@ -2,8 +2,9 @@
 
 from collections.abc import Collection, Iterator
 
+from dynamo.api.problems import Remedy
 from dynamo.ops.problems.rules import speed_rules
-from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Problem, Remedy
+from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Problem
 from dynamo.text.phrases import format_seconds
 from dynamo.text.problem_reports import OUTAGE_CODES
 
