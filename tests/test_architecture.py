@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
+from importlib.util import resolve_name
 from pathlib import Path
 
 from tests.support.sources import MODULES, ROOT, name_of, tree_of
@@ -30,23 +31,28 @@ def module(path: Path) -> str:
     return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
 
 
-def imported(tree: ast.AST, known: set[str]) -> Iterator[str]:
+def imported(tree: ast.AST, known: set[str], package: str) -> Iterator[str]:
     """Yield the known modules that a module imports, also in functions and for annotations."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names if alias.name in known)
         elif isinstance(node, ast.ImportFrom):
-            assert node.level == 0, "a relative import would hide a circle"
+            source = resolve_name("." * node.level + (node.module or ""), package)
             for alias in node.names:
-                inner = f"{node.module}.{alias.name}"
-                yield from known & {inner if inner in known else node.module}
+                inner = f"{source}.{alias.name}"
+                yield from known & {inner if inner in known else source}
 
 
 def find_circle(trees: dict[str, ast.AST]) -> list[str]:
     """Return modules that import each other in a circle, or [] if there are none."""
     known = set(trees)
+    packages = {name.rpartition(".")[0] for name in trees}
+    graph = {
+        name: set(imported(tree, known, name if name in packages else name.rpartition(".")[0]))
+        for name, tree in trees.items()
+    }
     try:
-        TopologicalSorter({name: set(imported(trees[name], known)) for name in trees}).prepare()
+        TopologicalSorter(graph).prepare()
     except CycleError as error:
         return error.args[1]
     return []
@@ -58,7 +64,7 @@ def test_there_are_no_import_cycles() -> None:
 
 def test_cycle_is_detected_in_any_import_style() -> None:
     sources = {
-        "p.a": "from p import b",
+        "p.a": "from . import b",
         "p.b": "def late():\n    import p.c",
         "p.c": "if TYPE_CHECKING:\n    from p.a import A",
     }

@@ -8,7 +8,7 @@ from msgspec import UNSET, Meta, UnsetType
 from ..text.setting_changes import ChangeWarning
 from ..text.values import SIZE
 from .fields import ReplicaCountParam, Timestamp
-from .route import Body, expected, route
+from .route import ALWAYS_SENT, Body, expected, route
 
 Extent = Literal["yes", "in_part", "conditional"]
 _Bytes = Annotated[int, Meta(ge=0, le=2**63 - 1, description="a number of bytes"), SIZE]
@@ -102,7 +102,7 @@ class BucketsJson(msgspec.Struct):
 
     buckets: list[CountedBucketJson]
 
-    partial: bool
+    partial: Annotated[bool, ALWAYS_SENT] | UnsetType = UNSET
     """True if there are others, which the client may not see."""
 
 

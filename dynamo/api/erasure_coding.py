@@ -6,7 +6,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from .fields import Cursor
-from .route import Body, route
+from .route import ALWAYS_SENT, Body, route
 
 AFTER_S_MAX = 3650 * 86400
 PAGE_FILES = 200
@@ -84,7 +84,7 @@ class Codes(msgspec.Struct):
 
     buckets: list[Code]
 
-    partial: bool
+    partial: Annotated[bool, ALWAYS_SENT] | UnsetType = UNSET
     """True if there are others, which the client may not see."""
 
 

@@ -6,7 +6,7 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from ..text.values import RATE
-from .route import Body, route
+from .route import ALWAYS_SENT, Body, route
 
 Difference = Literal["missing", "different", "partial", "extra", "kept", "newer", "failed"]
 """`partial`: only metadata differs. `kept`: the target retains what the source has deleted or
@@ -93,7 +93,7 @@ class MirrorsJson(msgspec.Struct):
 
     mirrors: list[Mirror]
 
-    partial: bool
+    partial: Annotated[bool, ALWAYS_SENT] | UnsetType = UNSET
     """True if there are others, which the client may not see."""
 
 

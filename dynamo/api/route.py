@@ -12,11 +12,18 @@ id, and the docstring the public description.
 sends the resulting `Call`. So mypy checks both against it.
 """
 
+import re
 from collections.abc import Callable
 from functools import cached_property
 from typing import Any, NamedTuple
 
 import msgspec
+
+_VARIABLE = re.compile(r"<(?:\w+:)?(\w+)>")
+
+
+ALWAYS_SENT = msgspec.Meta(extra={"is_always_sent": True})
+"""Marks a field of a reply that has a default only because the previous release lacks it."""
 
 
 class Route[**P, R]:
@@ -30,6 +37,8 @@ class Route[**P, R]:
         self.signature = signature
         self.effect = effect
         self._status = status
+        self.variables: list[str] = _VARIABLE.findall(path)
+        self.template = _VARIABLE.sub(r"{\1}", path)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         return Call(self, dict(zip(self.types, args, strict=False), **kwargs))
@@ -50,6 +59,10 @@ class Call[R](NamedTuple):
 
     route: Route[..., R]
     arguments: dict[str, Any]
+
+    def with_query(self, **parameters: object) -> Call[R]:
+        """Return the call with further query parameters, such as the position in a listing."""
+        return Call(self.route, {**self.arguments, "query": self.arguments["query"] | parameters})
 
 
 def route[**P, R](

@@ -1,37 +1,41 @@
 """Reads a bucket with as few permissions as possible."""
 
-from typing import Any
-
+from dynamo import api
+from dynamo.api.buckets import BucketChangeJson, BucketJson, CountedBucketJson
+from dynamo.api.settings import Settings
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 
-Json = dict[str, Any]
 
-
-def fetch_settings(client: NodeClient, path: str, only: str, *, is_needed: bool = True) -> Json:
+def fetch_settings(client: NodeClient, name: str, only: str, *, is_needed: bool = True) -> Settings:
     """Return the settings that `only` names.
 
-    Unless `is_needed`, return {} if the client may not read them.
+    Unless `is_needed`, return none if the client may not read them.
     """
     accept = () if is_needed else (403,)
-    response = client.request("GET", f"{path}/settings", {"only": only}, accept=accept)
-    return dict(response.json()) if response.status == 200 else {}
+    return (
+        client.fetch_or_none(api.settings.get_settings(name, {"only": only}), accept) or Settings()
+    )
 
 
-def fetch_properties(client: NodeClient, path: str, *, is_changing: bool = False) -> Json:
-    """Return a bucket's properties, or {} if the client may not see them.
-
-    A client that `is_changing` them always gets them, or else a `Failure`.
-    """
+def fetch_properties(client: NodeClient, name: str) -> CountedBucketJson | None:
+    """Return a bucket's properties, or None if the client may not see them."""
     try:
-        return dict(client.request("GET", path).json())
+        return client.call(api.buckets.get_bucket(name)).value
     except Failure as failure:
         if not failure.is_refusal:
             raise
-        if not is_changing:
-            return {}
-        # Whoever may change the properties sees them in the response.
-        preview = client.request("PUT", path, body={"dry_run": True}, accept=(400,))
-        if preview.status != 200:
+        return None
+
+
+def fetch_properties_to_change(client: NodeClient, name: str) -> BucketJson:
+    """Return a bucket's properties. Whoever may change them sees them in a dry run."""
+    try:
+        return client.call(api.buckets.get_bucket(name)).value
+    except Failure as failure:
+        if not failure.is_refusal:
             raise
-        return dict(preview.json())
+        dry_run = api.buckets.put_bucket(name, BucketChangeJson(dry_run=True))
+        if (bucket := client.fetch_or_none(dry_run, accept=(400,))) is None:
+            raise
+        return bucket

@@ -1,19 +1,21 @@
 """Erasure coding options and output shared by several subcommands."""
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import click
+from msgspec import UNSET
 
+from dynamo import api
+from dynamo.api.erasure_coding import Code, CodeChange, CodedVersion, FragmentJson
 from dynamo.cli.support.option_types import QuantityType
 from dynamo.cli.support.terminal import print_table, print_text
+from dynamo.client.calls import Answer
 from dynamo.client.failure import Failure
-from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.node_client import NodeClient
 from dynamo.text.phrases import format_count, render_duration, render_names, render_size
 from dynamo.text.quantities import read_duration
-
-Json = Mapping[str, Any]
 
 ROWS_MAX = 10
 """The number of buckets listed without `--all`."""
@@ -64,35 +66,38 @@ def with_code_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
-def pop_code_options(options: dict[str, Any]) -> dict[str, Any]:
+def pop_code_options(options: dict[str, Any]) -> CodeChange | None:
     """Remove the erasure coding options from `options`, and return them as a request body."""
     code, after_s, force = (options.pop(name) for name in ("code", "code_after", "force"))
     if force and code is None:
         raise click.UsageError("--force only goes with --code.")
-    change = {"code": code, "after_s": after_s, "force": force or None}
-    return {name: value for name, value in change.items() if value is not None}
+    if code is None and after_s is None:
+        return None
+    return CodeChange(code or UNSET, UNSET if after_s is None else after_s, force)
 
 
-def set_code(client: NodeClient, path: str, change: Json, error_prefix: str = "") -> NodeAnswer:
-    """Set the scheme of the bucket at `path`. `error_prefix` names any earlier changes."""
+def set_code(
+    client: NodeClient, name: str, change: CodeChange, error_prefix: str = ""
+) -> Answer[Code]:
+    """Set the scheme of a bucket. `error_prefix` names any earlier changes."""
     try:
-        return client.request("PUT", f"{path}/code", body=change)
+        return client.call(api.erasure_coding.set_code(name, change))
     except Failure as failure:
         reason = failure.message.replace("ask again with force", "add --force")
         message = f"{error_prefix} {reason}".strip()
         raise Failure(message, failure.exit_code, failure.code, document=failure.document) from None
 
 
-def fetch_codes(client: NodeClient, *, with_savings: bool = False) -> list[Json]:
+def fetch_codes(client: NodeClient, *, with_savings: bool = False) -> list[Code]:
     """Fetch the buckets that use or have used erasure coding."""
     headers = {} if with_savings else {"Prefer": "return=minimal"}
-    return list(client.request("GET", "/v1/codes", headers=headers).json()["buckets"])
+    return list(client.call(api.erasure_coding.list_codes(), headers=headers).value.buckets)
 
 
-def format_code(code: Json) -> str:
+def format_code(code: Code) -> str:
     """Format the configured scheme, and the effective one if it differs."""
-    configured_code = str(code["code"])
-    effective_code = code["in_use"]
+    configured_code = str(code.code)
+    effective_code = code.in_use
     return (
         configured_code
         if configured_code == effective_code
@@ -100,26 +105,24 @@ def format_code(code: Json) -> str:
     )
 
 
-def describe_coding_status(code: Json) -> Iterator[str]:
+def describe_coding_status(code: Code) -> Iterator[str]:
     """Yield sentences on the effect and progress of a bucket's erasure coding."""
-    yield code["says"]
-    if code["in_use"] != "off":
+    yield code.says
+    if code.in_use != "off":
         age_clause = (
-            f"when they are {render_duration(code['after_s'])} old"
-            if code["after_s"]
-            else "immediately"
+            f"when they are {render_duration(code.after_s)} old" if code.after_s else "immediately"
         )
         yield f"Files above 1 MiB are erasure-coded {age_clause}."
-    elif code["checking"]:
+    elif code.checking:
         yield "Erasure-coded files are being converted to replicas. `dynamo wait` waits for that."
-    if code["waits_for"]:
-        yield code["waits_for"]
+    if code.waits_for:
+        yield code.waits_for
 
 
-def print_codes(codes: Sequence[Json], *, show_all: bool = False) -> None:
+def print_codes(codes: Sequence[Code], *, show_all: bool = False) -> None:
     """Print a table of the erasure-coded buckets, largest first."""
-    active_codes = [c for c in codes if c["code"] != "off" or c["checking"] or c["waits_for"]]
-    active_codes.sort(key=lambda code: -code["coded_bytes"] - code["waiting_bytes"])
+    active_codes = [c for c in codes if c.code != "off" or c.checking or c.waits_for]
+    active_codes.sort(key=lambda code: -code.coded_bytes - code.waiting_bytes)
     visible_codes = active_codes if show_all else active_codes[:ROWS_MAX]
     if visible_codes:
         header = ("BUCKET", "CODE", "SURVIVES", "CODED", "WAITING", "SAVED")
@@ -133,53 +136,51 @@ def print_codes(codes: Sequence[Json], *, show_all: bool = False) -> None:
         print_text(sentence)
 
 
-def code_summary_fields(code: Json) -> list[tuple[str, str]]:
+def code_summary_fields(code: Code) -> list[tuple[str, str]]:
     """Return (label, value) pairs for a bucket's scheme and sizes."""
     return [
         ("code", format_code(code)),
-        *(_format_sizes(code).items() if code["in_use"] != "off" else ()),
+        *(_format_sizes(code).items() if code.in_use != "off" else ()),
     ]
 
 
-def _table_row(code: Json) -> tuple[str, ...]:
-    survives = format_count(code["survives"], "node")
-    return code["bucket"], format_code(code), survives, *_format_sizes(code).values()
+def _table_row(code: Code) -> tuple[str, ...]:
+    survives = format_count(code.survives, "node")
+    return code.bucket, format_code(code), survives, *_format_sizes(code).values()
 
 
-def _format_sizes(code: Json) -> dict[str, str]:
-    approx_sign = "" if code["exact"] else "~"
-    sizes = {
-        name: approx_sign + render_size(code[f"{name}_bytes"]) for name in ("coded", "waiting")
+def _format_sizes(code: Code) -> dict[str, str]:
+    approx_sign = "" if code.exact else "~"
+    savings = ("-" if code.saved_bytes < 0 else "") + render_size(abs(code.saved_bytes))
+    return {
+        "coded": approx_sign + render_size(code.coded_bytes),
+        "waiting": approx_sign + render_size(code.waiting_bytes),
+        "saved": (approx_sign if code.saved_exact else "~") + savings,
     }
-    savings = "-" * (code["saved_bytes"] < 0) + render_size(abs(code["saved_bytes"]))
-    return sizes | {"saved": (approx_sign if code["saved_exact"] else "~") + savings}
 
 
-def describe_pending_fragments(codes: Sequence[Json], *, with_reason: bool = True) -> str:
+def describe_pending_fragments(codes: Sequence[Code], *, with_reason: bool = True) -> str:
     """Return a message if erasure-coded files may still lack fragments, or ""."""
-    if not (pending_codes := [code for code in codes if code["checking"]]):
+    if not (pending_codes := [code for code in codes if code.checking]):
         return ""
-    buckets = render_names([code["bucket"] for code in pending_codes])
-    reason = pending_codes[0]["waits_for"] if with_reason else ""
+    buckets = render_names([code.bucket for code in pending_codes])
+    reason = pending_codes[0].waits_for if with_reason else ""
     return f"Fragments in {buckets} are still being checked, rebuilt or moved. {reason}".strip()
 
 
-def print_fragments(versions: Sequence[Json]) -> None:
+def print_fragments(versions: Sequence[CodedVersion]) -> None:
     """Print a summary and a table of fragments for each large version of a file."""
     for version in versions:
-        if version["says"]:
-            print_text(version["says"], prefix=f"{version['id']}: " if len(versions) > 1 else "")
-        rows = [
-            (_fragment_label(f), f["member"], _STATE_LABELS[f["state"]])
-            for f in version["fragments"]
-        ]
+        if version.says:
+            print_text(version.says, prefix=f"{version.id}: " if len(versions) > 1 else "")
+        rows = [(_fragment_label(f), f.member, _STATE_LABELS[f.state]) for f in version.fragments]
         if rows:
             print_table(("FRAGMENT", "NODE", "STATE"), rows)
 
 
-def _fragment_label(fragment: Json) -> str:
-    k = fragment["k"]
-    index = fragment["index"]
+def _fragment_label(fragment: FragmentJson) -> str:
+    k = fragment.k
+    index = fragment.index
     if k == 1:
         return "replica"
     return f"data {index + 1} of {k}" if index < k else f"parity {'PQ'[index - k]}"

@@ -5,19 +5,25 @@ Members and problems are the JSON objects of `GET /v1/cluster` and `GET /v1/prob
 
 import re
 import shlex
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import NamedTuple, Protocol
 
+from dynamo import api
+from dynamo.api.cluster import ClusterJson, MemberJson, ProcessJson
+from dynamo.api.problem_reports import OUTAGE_CODES, rank_severity
+from dynamo.api.problems import BaseProblemJson
+from dynamo.api.ring import RingChangeJson
 from dynamo.cli.diagnosis import describe_tolerance, merge_outage_problems
 from dynamo.cli.disks.status_table import list_disks
 from dynamo.cli.erasure_coding import describe_pending_fragments, fetch_codes
 from dynamo.cli.support.roster import describe_absence, is_in_ring, is_rejected
 from dynamo.cli.support.session import Session
 from dynamo.cli.verdict import fetch_readiness, fetch_verdict
+from dynamo.client.calls import Answer
 from dynamo.client.failure import EXIT_CRITICAL, EXIT_DENIED, EXIT_WARNING, Failure
 from dynamo.client.network_errors import Unreachable
-from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.node_client import NodeClient
 from dynamo.client.node_release import UnsupportedRelease
 from dynamo.text.phrases import (
     escape_control_chars,
@@ -27,17 +33,9 @@ from dynamo.text.phrases import (
     render_names,
     render_with_verb,
 )
-from dynamo.text.problem_reports import OUTAGE_CODES, rank_severity
-
-Json = Mapping[str, Any]
 
 _EXIT_STATUSES = {"bad": EXIT_CRITICAL, "warn": EXIT_WARNING}
 _DISK_STATES = {"away": "is down", "joining": "is being filled", "leaving": "is being removed"}
-_ACTIVITIES = {
-    "joining": "joining",
-    "leaving": "leaving",
-    "regrouping": "changing the number of processes",
-}
 
 DISK_STATES = {"disk_hangs": "disk hung", "disk_fails": "disk failing", "disk_full": "disk full"}
 """State labels by problem code, for a node whose only disk is faulty."""
@@ -56,31 +54,31 @@ _CAUSE_RANKS = {
 class Diagnosis(NamedTuple):
     """The state of a cluster."""
 
-    problems: list[Json]
+    problems: list[BaseProblemJson]
     """All problems, the worst first."""
 
     tolerance: str = ""
     """A line with the durability and the availability, or "" if the node cannot tell."""
 
     @property
-    def messages(self) -> list[Json]:
+    def messages(self) -> list[BaseProblemJson]:
         """The problems, with one entry for the nodes that are down and all their effects."""
         return merge_outage_problems(self.problems)
 
 
-def diagnose(session: Session, client: NodeClient, cluster: Json) -> Diagnosis:
+def diagnose(session: Session, client: NodeClient, cluster: ClusterJson) -> Diagnosis:
     """Return the cluster's problems, and the failures that it tolerates."""
     verdict = fetch_verdict(session, client, cluster)
     problems = sorted(verdict.problems, key=_rank_problem)
-    if cluster.get("isolation") or not verdict.tolerance:
+    if cluster.isolation or not verdict.tolerance:
         return Diagnosis(problems)
-    has_down_nodes = any(m["liveness"] != "alive" for m in cluster["members"] if is_in_ring(m))
+    has_down_nodes = any(m.liveness != "alive" for m in cluster.members if is_in_ring(m))
     return Diagnosis(problems, describe_tolerance(verdict.tolerance, has_down_nodes=has_down_nodes))
 
 
-def _rank_problem(problem: Json) -> tuple[bool, int, int]:
+def _rank_problem(problem: BaseProblemJson) -> tuple[bool, int, int]:
     """Put a second store first. The members that run in it are reported as down."""
-    code = problem["code"]
+    code = problem.code
     return code != "store_collision", rank_severity(problem), _CAUSE_RANKS.get(code, 2)
 
 
@@ -93,61 +91,66 @@ def format_remedy_command(session: Session, command: str) -> str:
     return escape_control_chars(re.sub(r" --node \S+$", lambda _: option, command))
 
 
-def exit_status(problems: Iterable[Json]) -> int:
+class _Graded(Protocol):
+    @property
+    def severity(self) -> str: ...
+
+
+def exit_status(problems: Iterable[_Graded]) -> int:
     """Return the exit status for the worst problem, or 0 if the cluster is healthy."""
-    return max((_EXIT_STATUSES.get(problem["severity"], 0) for problem in problems), default=0)
+    return max((_EXIT_STATUSES.get(problem.severity, 0) for problem in problems), default=0)
 
 
-def down_since(problems: Iterable[Json]) -> dict[str, float]:
+def down_since(problems: Iterable[BaseProblemJson]) -> dict[str, float]:
     """Return the Unix time at which each down member went down."""
     times_by_node = {
-        p["about"]: iso_to_epoch_seconds(p.get("since"))
-        for p in problems
-        if p["code"] == "node_away"
+        p.about: iso_to_epoch_seconds(p.since) for p in problems if p.code == "node_away"
     }
     return {name: since for name, since in times_by_node.items() if since is not None}
 
 
-def state_label(member: Json, downtime_s: float | None = None) -> str:
-    liveness = member["liveness"]
-    refill = member.get("refill")
+def state_label(member: ProcessJson, downtime_s: float | None = None) -> str:
+    liveness = member.liveness
+    refill = member.refill
     if liveness in ("dead", "left"):
         label = "down" if liveness == "dead" else "stopped"
         return label if downtime_s is None else f"{label} for {render_duration(downtime_s)}"
     if liveness == "suspect":
         return "unresponsive"
-    if down_disks := [disk for disk in member.get("disks", ()) if disk["state"] == "away"]:
-        return f"{len(down_disks)} of {format_count(len(member['disks']), 'disk')} down"
-    if missing := _missing_processes(member):
-        return f"{len(missing)} of {len(processes_of(member))} processes down"
+    if isinstance(member, MemberJson):
+        disks = member.disks or []
+        if down_disks := [disk for disk in disks if disk.state == "away"]:
+            return f"{len(down_disks)} of {format_count(len(disks), 'disk')} down"
+        if missing := _missing_processes(member):
+            return f"{len(missing)} of {len(processes_of(member))} processes down"
     if refill:
-        return f"recovering, {format_count(refill['partitions_left'], 'partition')} left"
-    return str(member["role"]) if member["role"] in ("joining", "leaving") else "healthy"
+        return f"recovering, {format_count(refill.partitions_left, 'partition')} left"
+    return str(member.role) if member.role in ("joining", "leaving") else "healthy"
 
 
-def processes_of(member: Json) -> list[Json]:
+def processes_of(member: MemberJson) -> list[ProcessJson]:
     """Return a node's processes. A single-process node is returned as its own process."""
-    return [process for process in member.get("processes") or (member,) if is_in_ring(process)]
+    return [process for process in member.processes or (member,) if is_in_ring(process)]
 
 
-def _is_joining(process: Json) -> bool:
-    return bool(process["liveness"] == "alive" and process["role"] == "joining")
+def _is_joining(process: ProcessJson) -> bool:
+    return bool(process.liveness == "alive" and process.role == "joining")
 
 
-def _missing_processes(member: Json) -> list[str]:
+def _missing_processes(member: MemberJson) -> list[str]:
     """Return the processes that are down, except disk processes, which are reported as disks."""
-    disks = {disk["name"] for disk in member.get("disks", ())}
+    disks = {disk.name for disk in (member.disks or ())}
     return [
-        process["name"]
+        process.name
         for process in processes_of(member)
-        if process["liveness"] != "alive" and process["name"] not in disks
+        if process.liveness != "alive" and process.name not in disks
     ]
 
 
 class WaitState(NamedTuple):
     """The result of one check of `dynamo wait`."""
 
-    response: NodeAnswer | None
+    response: Answer[ClusterJson] | None
     """The response of `/v1/cluster`, or None if there was none."""
 
     reason: str
@@ -173,43 +176,43 @@ def check_cluster(
     try:
         session.nodes.has_responded = False  # The caller repeats the check, so fail fast.
         response = session.client().fetch_cluster()
-        cluster = response.json()
+        cluster = response.value
     except Unreachable as failure:
         return WaitState(None, f"{failure.summary} It may still be starting.")
     except Failure as failure:
         if failure.exit_code == EXIT_DENIED or isinstance(failure, UnsupportedRelease):
             raise  # Waiting cannot fix these.
         return WaitState(None, failure.message)
-    processes = [process for member in cluster["members"] for process in processes_of(member)]
-    if any(process["liveness"] != "alive" for process in processes):
+    processes = [process for member in cluster.members for process in processes_of(member)]
+    if any(process.liveness != "alive" for process in processes):
         drained_processes.clear()
     else:
-        drained_processes.update(process["name"] for process in processes if not process["hints"])
-    members = [m for m in cluster["members"] if is_in_ring(m) and m["name"] not in may_be_unready]
+        drained_processes.update(process.name for process in processes if not process.hints)
+    members = [m for m in cluster.members if is_in_ring(m) and m.name not in may_be_unready]
     pending_work = list_restart_blockers(cluster, drained_processes)
     if pending_work:
-        if not any(member["partitions"] for member in members):  # The node has no cluster yet.
-            own_node = [member for member in members if member["name"] == cluster["node"]]
+        if not any(member.partitions for member in members):  # The node has no cluster yet.
+            own_node = [member for member in members if member.name == cluster.node]
             pending_work = _list_causes(session, cluster, own_node) or pending_work
-        elif cluster["change"] or any(process["hints"] for process in processes):
+        elif cluster.change or any(process.hints for process in processes):
             pending_work += _list_causes(session, cluster, members)
         return WaitState(response, escape_control_chars(" ".join(pending_work)))
     try:
         readiness = fetch_readiness(session, members)
         if readiness.obstacle:
             return WaitState(response, escape_control_chars(readiness.obstacle))
-        redundancy = session.client().request("GET", "/v1/redundancy").json()
+        redundancy = session.client().call(api.redundancy.get_redundancy({})).value
         fragment_work = describe_pending_fragments(fetch_codes(session.client()))
     except Failure as failure:
         return WaitState(response, failure.message)
     if readiness.loss and not fragment_work:
         advice = "`dynamo doctor` says how to restore the files, or accept the loss."
         raise Failure(f"{escape_control_chars(readiness.loss)} {advice}", EXIT_CRITICAL)
-    if redundancy["settled"]:
-        caveats = [*readiness.caveats, *redundancy["reasons"]]
+    if redundancy.settled:
+        caveats = [*readiness.caveats, *redundancy.reasons]
         return WaitState(response, fragment_work, caveats, escape_control_chars(readiness.split))
-    reasons = escape_control_chars(" ".join(redundancy["reasons"]))
-    if redundancy["files_lost"] and not fragment_work:
+    reasons = escape_control_chars(" ".join(redundancy.reasons))
+    if redundancy.files_lost and not fragment_work:
         raise Failure(
             f"{reasons} Lost files are not repaired automatically. See `dynamo doctor`.",
             EXIT_CRITICAL,
@@ -219,11 +222,13 @@ def check_cluster(
     )
 
 
-def _list_causes(session: Session, cluster: Json, members: Sequence[Json]) -> list[str]:
+def _list_causes(
+    session: Session, cluster: ClusterJson, members: Sequence[MemberJson]
+) -> list[str]:
     """Return what may delay hints or a ring: a hold, or a live node that is not ready."""
-    holds: list[str] = cluster["holds"]
-    are_all_up = all(member["liveness"] == "alive" for member in members)
-    if are_all_up and not (holds or cluster["change"]):
+    holds = list(cluster.holds)
+    are_all_up = all(member.liveness == "alive" for member in members)
+    if are_all_up and not (holds or cluster.change):
         with suppress(Failure):
             if obstacle := fetch_readiness(session, members).obstacle:
                 return [obstacle]
@@ -233,27 +238,27 @@ def _list_causes(session: Session, cluster: Json, members: Sequence[Json]) -> li
 def describe_hold(client: NodeClient) -> list[str]:
     """Return the sentences about a hold for snapshots, if the node reports one."""
     try:
-        report = client.request("GET", "/v1/problems", {"scope": "node"}, repeat=False).json()
+        report = client.call(api.problems.list_problems({"scope": "node"}), repeat=False).value
     except Failure:
         return []
-    holds = [problem for problem in report["problems"] if problem["code"] == "snapshot_hold"]
-    return [f"{hold['says']} {hold['means']}" for hold in holds]
+    holds = [problem for problem in report.problems if problem.code == "snapshot_hold"]
+    return [f"{hold.says} {hold.means}" for hold in holds]
 
 
-def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ()) -> list[str]:
+def list_restart_blockers(
+    cluster: ClusterJson, drained_processes: Container[str] = ()
+) -> list[str]:
     """List the reasons why it is not yet safe to restart another node.
 
     Hints held by the processes in `drained_processes` are ignored.
     """
-    members = [member for member in cluster["members"] if is_in_ring(member)]
-    down_nodes = [member["name"] for member in members if member["liveness"] != "alive"]
+    members = [member for member in cluster.members if is_in_ring(member)]
+    down_nodes = [member.name for member in members if member.liveness != "alive"]
     down_processes = [
-        name for m in members if m["name"] not in down_nodes for name in _missing_processes(m)
+        name for m in members if m.name not in down_nodes for name in _missing_processes(m)
     ]
     hint_counts = {
-        member["name"]: sum(
-            p["hints"] for p in processes_of(member) if p["name"] not in drained_processes
-        )
+        member.name: sum(p.hints for p in processes_of(member) if p.name not in drained_processes)
         for member in members
     }
     hint_holders = [name for name, count in hint_counts.items() if count]
@@ -264,21 +269,21 @@ def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ())
     if down_processes:
         noun = "process" if len(down_processes) == 1 else "processes"
         reasons.append(f"The {noun} {render_with_verb(down_processes)} down.")
-    evicted = cluster["evicted"]
+    evicted = cluster.evicted
     evicted_disks = set()
-    for node, disk in list_disks(member for member in members if member["name"] not in down_nodes):
-        if disk["state"] == "away" and disk["name"] in evicted:
-            evicted_disks.add(disk["name"])
-        elif state_text := _DISK_STATES.get(disk["state"]):
-            state_text = "is evicted" if disk["name"] in evicted else state_text
-            reasons.append(f"The disk {disk['folder'] or disk['name']} of {node} {state_text}.")
+    for node, disk in list_disks(member for member in members if member.name not in down_nodes):
+        if disk.state == "away" and disk.name in evicted:
+            evicted_disks.add(disk.name)
+        elif state_text := _DISK_STATES.get(disk.state):
+            state_text = "is evicted" if disk.name in evicted else state_text
+            reasons.append(f"The disk {disk.folder or disk.name} of {node} {state_text}.")
     if recovery := describe_recovery(cluster):
         reasons.append(recovery)
     if hints := sum(hint_counts.values()):
         subject = render_with_verb(hint_holders, "holds", "hold")
         reasons.append(f"{subject} {format_count(hints, 'hint')} for other nodes.")
-    joining = [p["name"] for m in members for p in processes_of(m) if _is_joining(p)]
-    if change := cluster["change"]:
+    joining = [p.name for m in members for p in processes_of(m) if _is_joining(p)]
+    if change := cluster.change:
         reasons.append(describe_ring_change(change))
     elif joining := [name for name in joining if name not in evicted_disks]:
         reasons.append(_describe_joiners(joining, evicted))
@@ -287,9 +292,9 @@ def list_restart_blockers(cluster: Json, drained_processes: Container[str] = ())
     return reasons
 
 
-def describe_paused_transfers(cluster: Json) -> str:
+def describe_paused_transfers(cluster: ClusterJson) -> str:
     """Return sentences about the nodes that have no space for their new replicas, or ""."""
-    if not (names := cluster["paused_transfers"]):
+    if not (names := cluster.paused_transfers):
         return ""
     return (
         f"The transfer to {render_names(names)} is paused, to keep the remaining space for "
@@ -297,9 +302,9 @@ def describe_paused_transfers(cluster: Json) -> str:
     )
 
 
-def describe_recovery(cluster: Json) -> str:
+def describe_recovery(cluster: ClusterJson) -> str:
     """Return a sentence about the nodes that are recovering lost data, or ""."""
-    names = [m["name"] for m in cluster["members"] if is_in_ring(m) and m.get("refill")]
+    names = [m.name for m in cluster.members if is_in_ring(m) and m.refill]
     return f"{render_with_verb(names)} still recovering lost data." if names else ""
 
 
@@ -307,29 +312,30 @@ def _describe_joiners(names: list[str], evicted: Container[str]) -> str:
     """Describe the members that are up and outside the ring, while it is not changing."""
     if waiting := [name for name in names if name in evicted]:
         return f"The cluster has not let {render_names(waiting)} rejoin. `dynamo status` says why."
-    return describe_ring_change({"joining": names})  # The change is about to begin.
+    return f"{render_with_verb(names)} joining."  # The change is about to begin.
 
 
-def describe_ring_change(change: Json) -> str:
+def describe_ring_change(change: RingChangeJson) -> str:
     """Describe a ring change in progress."""
-    clauses = [
-        f"{render_with_verb(names)} {activity}"
-        for field, activity in _ACTIVITIES.items()
-        if (names := change.get(field))
-    ]
+    activities = (
+        (change.joining, "joining"),
+        (change.leaving, "leaving"),
+        (change.regrouping, "changing the number of processes"),
+    )
+    clauses = [f"{render_with_verb(names)} {activity}" for names, activity in activities if names]
     text = " and ".join(clauses) or "The ring is changing"
-    partitions_left = change.get("partitions_left")
-    seconds_left = change.get("seconds_left")
-    if change.get("missing"):
-        return f"{text}, waiting for {render_names(change['missing'])}."
+    partitions_left = change.partitions_left
+    seconds_left = change.seconds_left
+    if change.missing:
+        return f"{text}, waiting for {render_names(change.missing)}."
     if partitions_left:
         text += f", {format_count(partitions_left, 'partition')} left"
-    elif records := change.get("records_left"):
+    elif records := change.records_left:
         text += f", {format_count(records, 'record')} left to verify"
     if seconds_left:
         text += f", about {render_duration(seconds_left)}"
-    if reason := change.get("restart_reason"):
+    if reason := change.restart_reason:
         text += f". The verification started over, because {reason}"
-    if paused := change.get("paused"):
+    if paused := change.paused:
         text += f". The transfer is paused on {render_names(paused)}. See `dynamo doctor`"
     return text + "."

@@ -10,6 +10,7 @@ from contextlib import closing, suppress
 from http.client import HTTPException, HTTPSConnection
 from typing import TYPE_CHECKING, NamedTuple
 
+from dynamo import api
 from dynamo.cli.support.session import Session
 from dynamo.common.paths import exists
 from dynamo.runtime.systemd_service import add_service_variables
@@ -140,10 +141,12 @@ def _check_advertised_addresses(config: Config) -> Iterator[CheckResult]:
 
 def _is_running(session: Session, config: Config) -> bool:
     with suppress(OSError):
-        response = session.client_of(str(config.listen.api), CONNECT_S).get_once("/healthz")
+        response = session.client_of(str(config.listen.api), CONNECT_S).call_once(
+            api.cluster.check_health()
+        )
         if response.status == 200:
             # A node that requires access keys hides its name from unauthenticated clients.
-            return response.json().get("node") in (None, config.node.name)
+            return response.value.node in (None, config.node.name)
     return bool(config.tls.cert or config.is_exposed) and _is_running_with_any_certificate(config)
 
 
@@ -155,7 +158,7 @@ def _is_running_with_any_certificate(config: Config) -> bool:
     host, port = config.listen.api
     connection = HTTPSConnection(host, port, timeout=HANDSHAKE_S, context=context)
     with suppress(OSError, HTTPException, ValueError, AttributeError), closing(connection):
-        connection.request("GET", "/healthz")
+        connection.request("GET", api.cluster.check_health.path)
         body = connection.getresponse().read(HEALTH_BYTES_MAX)
         health = json.loads(body)
         return bool(health.get("status") == "up" and health.get("node") in (None, config.node.name))

@@ -3,9 +3,10 @@
 A key may be refused one of the two, and a file may be damaged. Neither makes a path missing.
 """
 
-from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from dynamo import api
+from dynamo.api.files import GetQuery, ListedFileJson, ListQuery
 from dynamo.cli.support.path_arguments import Probe, find_file, not_found_error
 from dynamo.cli.support.session import warn
 from dynamo.client.failure import EXIT_USAGE, Failure
@@ -30,12 +31,12 @@ class StoredFile(NamedTuple):
     """False if the key may neither read nor list the file, so that there may be none."""
 
     @classmethod
-    def from_entry(cls, entry: Mapping[str, Any]) -> StoredFile:
-        has_siblings = entry.get("versions", 1) > 1
-        if entry.get("unreadable"):
+    def from_entry(cls, entry: ListedFileJson) -> StoredFile:
+        has_siblings = entry.versions > 1
+        if entry.unreadable:
             return cls(has_siblings=has_siblings)
-        etag = "" if has_siblings else entry["etag"]
-        return cls(entry["size"], etag, has_siblings)
+        etag = "" if has_siblings else entry.etag
+        return cls(entry.size, etag, has_siblings)
 
 
 class FolderContents(StoredPath):
@@ -104,12 +105,14 @@ def inspect_file(client: NodeClient, path: StoredPath) -> StoredFile | None:
 
 
 def read_file_state(
-    client: NodeClient, path: StoredPath, *, has_content: bool = True, **query: str | None
+    client: NodeClient, path: StoredPath, query: GetQuery | None = None, *, has_content: bool = True
 ) -> StoredFile | None:
     """Read one byte, because a HEAD error has no message. Without content, the size is unknown."""
     condition = {"Range": "bytes=0-0"} if has_content else {"If-None-Match": "*"}
-    response = client.request(
-        "GET", path.url_with(**query), headers=condition, accept=(404, 416, *SIBLING_STATUSES)
+    response = client.call(
+        api.files.get_object(*path, query or {}),
+        headers=condition,
+        accept=(404, 416, *SIBLING_STATUSES),
     )
     headers = response.headers
     if response.status in (200, 206):
@@ -126,12 +129,12 @@ def read_file_state(
 
 def _list_file(client: NodeClient, path: StoredPath) -> StoredFile | None:
     listing = find_file(client, path)
-    return None if listing is None else StoredFile.from_entry(listing.json()["objects"][0])
+    return None if listing is None else StoredFile.from_entry(listing.value.objects[0])
 
 
 def _has_files(client: NodeClient, path: StoredPath) -> bool:
-    query: dict[str, str | int] = {"prefix": path.as_folder().key, "limit": 1}
-    return bool(client.request("GET", f"{path.bucket_url}/objects", query).json()["objects"])
+    query: ListQuery = {"prefix": path.as_folder().key, "limit": 1}
+    return bool(client.call(api.files.list_objects(path.bucket, query)).value.objects)
 
 
 def has_folder(client: NodeClient, path: StoredPath) -> bool:

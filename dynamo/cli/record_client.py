@@ -7,13 +7,15 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from dynamo.api.route import Call
 from dynamo.cli.support.session import Session
-from dynamo.client.node_client import NodeAnswer, NodeClient, read_all
+from dynamo.client.calls import NodeAnswer
+from dynamo.client.node_client import NodeClient, ResponseReader, read_all
 from dynamo.common.bounds import backoff
+from dynamo.features.backup.rules import routes
 from dynamo.features.record_transfer.rules.protocol import (
     MEDIA_TYPE,
     ContentWanted,
-    ListedRecords,
     ListingWanted,
     OfBucket,
     RecordsWanted,
@@ -33,17 +35,11 @@ JOIN_TIMEOUT_S = 1800.0
 PAUSE_S = 0.25
 """Initial delay of the exponential backoff."""
 
-BACKUP_PATH = "/v1/backup/"
-
 
 class RecordClient:
     """Threads may share it."""
 
-    def __init__(
-        self, session: Session, timeout_s: float = RESPONSE_TIMEOUT_S, *, path: str = BACKUP_PATH
-    ) -> None:
-        """`path` is the prefix of the routes for `send`."""
-        self._path = path
+    def __init__(self, session: Session, timeout_s: float = RESPONSE_TIMEOUT_S) -> None:
         self.timing = session.timing
         self._client = session.client(timeout_s)
         self._session = session
@@ -55,19 +51,15 @@ class RecordClient:
         """Back off after `attempts` failed attempts."""
         self.timing.sleep(backoff(attempts - 1, PAUSE_S))
 
-    def send(
-        self,
-        route: str,
-        request: msgspec.Struct,
-        response_type: Any = None,
-        contents: Callable[[], Iterable[bytes]] = tuple,
-        size: int = 0,
-    ) -> Any:
+    def send[R](
+        self, call: Call[R], contents: Callable[[], Iterable[bytes]] = tuple, size: int = 0
+    ) -> R:
         """Send a request followed by `size` bytes of `contents`, and decode the response."""
-        response = _post(self._client, self._path + route, request, read_all, contents, size)
+        response = _post(self._client, call, read_all, contents, size)
         if response.status != 200:
             raise self._client.make_failure(response)
-        return msgspec.msgpack.decode(response.body, type=response_type)
+        reply: R = msgspec.msgpack.decode(response.body, type=call.route.types["return"])
+        return reply
 
     def list_records(
         self, bucket: OfBucket, after: str, until: str | None
@@ -76,7 +68,7 @@ class RecordClient:
         start: str | None = after
         while start is not None:
             request = ListingWanted(bucket.bucket, bucket.bucket_id, start, until)
-            listing = self.send("listing", request, ListedRecords)
+            listing = self.send(routes.list_records(request))
             yield from listing.records
             start = listing.next
 
@@ -84,11 +76,11 @@ class RecordClient:
         """Return the cluster's records of the same names, with their inline content."""
         names = [(record.key, record.version_id) for record in records]
         request = RecordsWanted(bucket.bucket, bucket.bucket_id, names)
-        return list(self.send("records", request, list[SavedRecord]))
+        return self.send(routes.read_records(request))
 
     def is_readable(self, request: ContentWanted) -> bool:
         """Return True if the cluster can read a range of a version."""
-        return bool(self.send("verify", request, bool))
+        return self.send(routes.verify_content(request))
 
     def read_content(
         self,
@@ -110,20 +102,19 @@ class RecordClient:
                     on_chunk(chunk, data)
             return None
 
-        if (
-            refusal := _post(self._client, BACKUP_PATH + "content", request, read_chunks)
-        ) is not None:
+        if (refusal := _post(self._client, routes.read_content(request), read_chunks)) is not None:
             raise self._client.make_failure(refusal)
 
 
-def _post(
+def _post[T](
     client: NodeClient,
-    path: str,
-    request: msgspec.Struct,
-    read_response: Callable[[StreamedResponse], Any],
+    call: Call[Any],
+    read_response: ResponseReader[T],
     contents: Callable[[], Iterable[bytes]] = tuple,
     size: int = 0,
-) -> Any:
-    head = frame(request)
+) -> T:
+    head = frame(call.arguments["body"])
     headers = {"Content-Type": MEDIA_TYPE, "Content-Length": str(len(head) + size)}
-    return client.exchange("POST", path, headers, read_response, lambda: chain([head], contents()))
+    return client.exchange(
+        "POST", call.route.path, headers, read_response, lambda: chain([head], contents())
+    )

@@ -4,18 +4,21 @@ A node knows only the address that it advertises. Behind a published port, a tun
 lead nowhere from here, so the likely addresses are tried.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from contextlib import closing
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 import click
 
+from dynamo import api
+from dynamo.api.cluster import ClusterJson
 from dynamo.cli.support.balancer_address import guess_balancer_s3_url
 from dynamo.cli.support.session import Session
+from dynamo.client.calls import NodeAnswer
 from dynamo.client.failure import EXIT_DENIED, Failure
-from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.node_client import NodeClient
 from dynamo.client.node_list import display_url
 from dynamo.kernel.hosts import host_of
 
@@ -40,44 +43,44 @@ def discover_endpoint(client: NodeClient) -> tuple[NodeAnswer, AdvertisedEndpoin
     """Ask a node for an S3 endpoint. Return its response too. Raise `Failure`."""
     try:
         response = client.fetch_cluster()
-        return response, _choose_member(response.json())
+        return response, _choose_member(response.value)
     except Failure as failure:
         if failure.exit_code != EXIT_DENIED:
             raise
         # Without the admin token, `/v1/access` still reports this node's endpoint.
-        response = client.request("GET", "/v1/access")
-        access_info = response.json()
-        if access_info["client"] == "nobody":
+        access = client.call(api.access.get_access())
+        access_info = access.value
+        if access_info.client == "nobody":
             raise
-    if not access_info["s3"]:
+    if not access_info.s3:
         raise Failure(
             f"{display_url(client.nodes.current_url)} does not serve S3. Name another with --node."
         )
-    return response, AdvertisedEndpoint(access_info["s3"], (access_info["nodes"] or [""])[0])
+    return access, AdvertisedEndpoint(access_info.s3, (access_info.nodes or [""])[0])
 
 
-def _choose_member(cluster: Mapping[str, Any]) -> AdvertisedEndpoint:
+def _choose_member(cluster: ClusterJson) -> AdvertisedEndpoint:
     """Return the endpoint of the queried node, or else of another live member."""
     s3_members = [
         member
-        for member in cluster["members"]
-        if member.get("s3") and member["liveness"] in ("alive", "suspect")
+        for member in cluster.members
+        if member.s3 and member.liveness in ("alive", "suspect")
     ]
     if not s3_members:
         raise Failure(
             "No node serves S3. Add `s3: 127.0.0.1:9001` or another address to the section "
             "`listen` of their configurations, and restart them."
         )
-    member = min(s3_members, key=lambda member: member["name"] != cluster["node"])
-    names = {member["name"] for member in cluster["members"]}
-    return AdvertisedEndpoint(member["s3"], member["api"] or "", names)
+    member = min(s3_members, key=lambda member: member.name != cluster.node)
+    names = {member.name for member in cluster.members}
+    return AdvertisedEndpoint(member.s3 or "", member.api, names)
 
 
 def choose_url(session: Session, endpoint: AdvertisedEndpoint) -> str:
     """Return the first likely URL at which the cluster answers, or else the advertised one."""
     advertised_url, *forwarded_urls = _list_likely_urls(session.nodes.current_url, endpoint)
     node_names = endpoint.node_names or [
-        session.client().request("GET", "/healthz").json().get("node")
+        session.client().call(api.cluster.check_health()).value.node or ""
     ]
     # Behind a load balancer any node may answer, and the certificate vouches for it.
     is_verified = advertised_url.startswith("https:")

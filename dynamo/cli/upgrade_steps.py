@@ -3,7 +3,8 @@
 from collections.abc import Iterator, Sequence
 from functools import partial
 
-from dynamo import __version__
+from dynamo import __version__, api
+from dynamo.api.cluster import ClusterJson, MemberJson
 from dynamo.cli.host_checks import CheckResult
 from dynamo.cli.support.session import Session
 from dynamo.cli.support.threads import run_calls
@@ -11,7 +12,6 @@ from dynamo.cli.verdict import MEMBER_TIMEOUT_S
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.text.phrases import render_names
-from dynamo.text.problem_reports import Json
 from dynamo.text.releases import release_sort_key
 
 _NODE_STEPS = {
@@ -35,18 +35,20 @@ _NODE_STEPS = {
 }
 
 
-def list_older_nodes(cluster: Json) -> list[Json]:
+def list_older_nodes(cluster: ClusterJson) -> list[MemberJson]:
     """Return the members in `/v1/cluster` that run an older release than this command."""
     return [
         member
-        for member in cluster["members"]
-        if member["liveness"] != "left"
-        and member["version"]
-        and release_sort_key(member["version"]) < release_sort_key(__version__)
+        for member in cluster.members
+        if member.liveness != "left"
+        and member.version
+        and release_sort_key(member.version) < release_sort_key(__version__)
     ]
 
 
-def check_upgrade(session: Session, client: NodeClient, cluster: Json) -> Iterator[CheckResult]:
+def check_upgrade(
+    session: Session, client: NodeClient, cluster: ClusterJson
+) -> Iterator[CheckResult]:
     """Yield a note for each step that applies, or that could not be ruled out."""
     yield from _check_nodes(session, client, cluster)
     yield CheckResult(
@@ -61,7 +63,7 @@ def check_upgrade(session: Session, client: NodeClient, cluster: Json) -> Iterat
         yield from _check_buckets(session)
     except Failure as failure:
         yield CheckResult("note", f"Buckets and mirrors were not checked. {failure.message}")
-    if cluster["last_backup"]:
+    if cluster.last_backup:
         yield CheckResult(
             "note",
             "A backup will not prune the last copy of an excluded or deleted bucket unless asked.",
@@ -69,11 +71,13 @@ def check_upgrade(session: Session, client: NodeClient, cluster: Json) -> Iterat
         )
 
 
-def _check_nodes(session: Session, client: NodeClient, cluster: Json) -> Iterator[CheckResult]:
-    def find_steps(member: Json) -> tuple[str, Sequence[str]]:
-        name = member["name"]
-        is_asked = name == cluster["node"]
-        node = client if is_asked else session.client_of_member(member["api"], MEMBER_TIMEOUT_S)
+def _check_nodes(
+    session: Session, client: NodeClient, cluster: ClusterJson
+) -> Iterator[CheckResult]:
+    def find_steps(member: MemberJson) -> tuple[str, Sequence[str]]:
+        name = member.name
+        is_asked = name == cluster.node
+        node = client if is_asked else session.client_of_member(member.api, MEMBER_TIMEOUT_S)
         try:
             return name, list(_list_node_steps(node, name))
         except OSError, Failure:
@@ -88,16 +92,17 @@ def _check_nodes(session: Session, client: NodeClient, cluster: Json) -> Iterato
 
 def _list_node_steps(client: NodeClient, name: str) -> Iterator[str]:
     """Yield the keys in `_NODE_STEPS` that apply to one node."""
-    responses = [client.get_once(path) for path in ("/v1/cluster", "/v1/cluster/settings")]
-    if any(response.status != 200 for response in responses) or responses[0].json()["node"] != name:
+    cluster = client.call_once(api.cluster.get_cluster())
+    shared = client.call_once(api.maintenance.get_shared_settings())
+    if {cluster.status, shared.status} != {200} or cluster.value.node != name:
         yield "unchecked"  # A load balancer may have chosen another node.
         return
-    status, settings = (response.json() for response in responses)
-    has_no_secret = any("`cluster.secret` is not set" in text for text in status["warnings"])
+    status, settings = cluster.value, shared.value
+    has_no_secret = any("`cluster.secret` is not set" in text for text in status.warnings)
     # A node that has joined a cluster without a secret may report an `open` that it has inherited.
-    if status["access"] == "open" and (has_no_secret or settings["values"].get("access") != "open"):
+    if status.access == "open" and (has_no_secret or settings.values.get("access") != "open"):
         yield "access"
-    if has_no_secret and "cluster.secret" not in settings["withheld"]:
+    if has_no_secret and "cluster.secret" not in settings.withheld:
         yield "secret"
 
 
@@ -105,8 +110,8 @@ def _check_buckets(session: Session) -> Iterator[CheckResult]:
     if session.login.admin_token:  # A key of the login might not see all buckets.
         session.login = session.login._replace(key="")
     client = session.client()
-    buckets = client.request("GET", "/v1/buckets").json()["buckets"]
-    if names := [bucket["name"] for bucket in buckets if bucket["conflicts"] == "siblings"]:
+    buckets = client.call(api.buckets.list_buckets()).value.buckets
+    if names := [bucket.name for bucket in buckets if bucket.conflicts == "siblings"]:
         yield CheckResult(
             "note",
             f"Files in {render_names(names)} can have siblings. A plain GET or HEAD of one will "
@@ -114,8 +119,8 @@ def _check_buckets(session: Session) -> Iterator[CheckResult]:
             "Let your programs accept both, or send `Accept: multipart/mixed`, which keeps its "
             "300.",
         )
-    deliveries = client.request("GET", "/v1/deliveries").json()["deliveries"]
-    if names := sorted({each["bucket"] for each in deliveries if each["kind"] == "copy"}):
+    deliveries = client.call(api.deliveries.list_all_deliveries()).value.deliveries
+    if names := sorted({each.bucket for each in deliveries if each.kind == "copy"}):
         yield CheckResult(
             "note",
             f"The mirrors of {render_names(names)} will no longer override their target's default "

@@ -8,21 +8,32 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
-from dynamo.cli.support.roster import is_in_ring
-from dynamo.cli.support.session import Session
-from dynamo.cli.support.threads import run_calls
-from dynamo.client.failure import Failure
-from dynamo.client.network_errors import NetworkError
-from dynamo.client.node_client import NodeAnswer, NodeClient
-from dynamo.text.problem_reports import (
+from dynamo import api
+from dynamo.api.cluster import ClusterJson, MemberJson
+from dynamo.api.problem_reports import (
     HEALTH_UNKNOWN,
     REPLICAS_LOST,
     SEED_VETOED,
     SURVEY_CODES,
-    Json,
     make_unknown_problem,
     merge_reports,
 )
+from dynamo.api.problems import (
+    BaseProblemJson,
+    ClusterHealthJson,
+    NodeHealthJson,
+    ProblemsJson,
+    Remedy,
+    Severity,
+)
+from dynamo.api.redundancy import FailureTolerance
+from dynamo.cli.support.roster import is_in_ring
+from dynamo.cli.support.session import Session
+from dynamo.cli.support.threads import run_calls
+from dynamo.client.calls import Answer, NodeAnswer
+from dynamo.client.failure import Failure
+from dynamo.client.network_errors import NetworkError
+from dynamo.client.node_client import NodeClient
 
 QUERIED_MEMBERS_MAX = 64
 """The maximum number of members queried for their local problems."""
@@ -39,8 +50,8 @@ _EVICTION_CODE = "rebuild_done"
 class Verdict(NamedTuple):
     """What the nodes report."""
 
-    problems: list[Json]
-    tolerance: Json | None
+    problems: list[BaseProblemJson]
+    tolerance: FailureTolerance | None
     response: NodeAnswer
     """The response of the node that was asked first."""
 
@@ -61,80 +72,87 @@ class Readiness(NamedTuple):
     """The loss of all replicas that no operator has accepted, or ""."""
 
 
-def fetch_verdict(session: Session, client: NodeClient, cluster: Json) -> Verdict:
+def fetch_verdict(session: Session, client: NodeClient, cluster: ClusterJson) -> Verdict:
     """Return the problems of all nodes. A node that nobody could ask is one of them."""
-    response = _request_health(client)
-    if response.status == 200:
-        report = response.json()
-        problems: list[Json] = report["problems"]
-        unasked = [node["name"] for node in report["nodes"] if node["state"] in _UNASKED_STATES]
+    health = _request_health(client)
+    response: NodeAnswer = health
+    report: ClusterHealthJson | ProblemsJson | None
+    problems: list[BaseProblemJson]
+    if health.status == 200:
+        report = health.value
+        problems = list(report.problems)
+        unasked = [node.name for node in report.nodes if node.state in _UNASKED_STATES]
     else:
-        response = client.request("GET", "/v1/problems", accept=(500,))
-        report = response.json() if response.status == 200 else {}
-        problems = (
-            report["problems"] if response.status == 200 else list(_infer_problems(client, cluster))
-        )
-        unasked = [name for name in _list_live_addresses(cluster) if name != cluster["node"]]
+        response = own = client.call(api.problems.list_problems({}), accept=(500,))
+        report = own.value if own.status == 200 else None
+        problems = list(report.problems if report else _infer_problems(client, cluster))
+        unasked = [name for name in _list_live_addresses(cluster) if name != cluster.node]
         problems += [make_unknown_problem(name, "unreachable") for name in unasked]
-    skipped_codes = SURVEY_CODES if "unknown" in report.get("partitions", ()) else ()
+    skipped_codes = SURVEY_CODES if report else ()
     reports = {
-        name: [problem for problem in member_problems if problem["code"] not in skipped_codes]
+        name: [problem for problem in member_problems if problem.code not in skipped_codes]
         for name, member_problems in _query_members(session, cluster, unasked).items()
     }
-    names = {member["name"] for member in cluster["members"]}
-    return Verdict(_add_reports(problems, reports, names), report.get("tolerance"), response)
+    names = {member.name for member in cluster.members}
+    return Verdict(
+        _add_reports(problems, reports, names), report.tolerance if report else None, response
+    )
 
 
-def fetch_readiness(session: Session, members: Sequence[Json]) -> Readiness:
+def fetch_readiness(session: Session, members: Sequence[MemberJson]) -> Readiness:
     """Check that these members serve clients."""
     response = _request_health(session.client())
-    report = response.json() if response.status == 200 else {"nodes": [], "problems": []}
-    nodes = {node["name"]: node for node in report["nodes"]}
+    report = response.value if response.status == 200 else None
+    nodes = {node.name: node for node in report.nodes} if report else {}
     reports = {}
     for member in members:
-        name = member["name"]
-        node = nodes.get(name, {"state": "unreachable"})
-        state = node["state"]
-        reason = node["reason"] if state in ("ready", "not_ready") else None
+        name = member.name
+        node = nodes.get(name) or NodeHealthJson(name, "unreachable")
+        state = node.state
+        reason = node.reason if state in ("ready", "not_ready") else None
         if state in _UNASKED_STATES:
-            reason = _query_readiness(session.client_of_member(member["api"], MEMBER_TIMEOUT_S))
+            reason = _query_readiness(session.client_of_member(member.api, MEMBER_TIMEOUT_S))
         if reason:
             return Readiness(f"{name} is not ready. {reason}")
         if reason is None:
-            return Readiness(make_unknown_problem(name, state)["says"])
+            return Readiness(make_unknown_problem(name, state).says)
         if state in _UNASKED_STATES:
             with suppress(Failure):  # Its health then stays unknown.
-                reports[name] = _query_problems(session, name, member["api"])
-    problems = _add_reports(report["problems"], reports, {member["name"] for member in members})
-    caveats = [problem["says"] for problem in problems if _is_caveat(problem)]
-    messages = {problem["code"]: problem["says"] for problem in reversed(problems)}
+                reports[name] = _query_problems(session, name, member.api)
+    problems = _add_reports(
+        list(report.problems if report else ()), reports, {member.name for member in members}
+    )
+    caveats = [problem.says for problem in problems if _is_caveat(problem)]
+    messages = {problem.code: problem.says for problem in reversed(problems)}
     return Readiness("", caveats, messages.get(SEED_VETOED, ""), messages.get(REPLICAS_LOST, ""))
 
 
 def _add_reports(
-    problems: list[Json], reports: dict[str, list[Json]], names: set[str]
-) -> list[Json]:
+    problems: list[BaseProblemJson], reports: dict[str, list[BaseProblemJson]], names: set[str]
+) -> list[BaseProblemJson]:
     """Add the problems of the nodes that were asked directly, whose health is thus known."""
-    problems = [p for p in problems if p["code"] != HEALTH_UNKNOWN or p["about"] not in reports]
+    problems = [p for p in problems if p.code != HEALTH_UNKNOWN or p.about not in reports]
     return merge_reports(problems, reports, names)
 
 
-def _is_caveat(problem: Json) -> bool:
+def _is_caveat(problem: BaseProblemJson) -> bool:
     """The caller checks redundancy afterwards, so an earlier survey's warnings do not count."""
-    severity: str = problem["severity"]
-    is_reported_elsewhere = problem["code"] in (_EVICTION_CODE, *SURVEY_CODES)
+    severity: str = problem.severity
+    is_reported_elsewhere = problem.code in (_EVICTION_CODE, *SURVEY_CODES)
     return severity == "bad" or (severity == "warn" and not is_reported_elsewhere)
 
 
-def _request_health(client: NodeClient) -> NodeAnswer:
-    return client.request("GET", "/v1/cluster/health", accept=(500,))
+def _request_health(client: NodeClient) -> Answer[ClusterHealthJson]:
+    return client.call(api.problems.get_cluster_health(), accept=(500,))
 
 
-def _list_live_addresses(cluster: Json) -> dict[str, str]:
-    return {m["name"]: m["api"] for m in cluster["members"] if m["liveness"] == "alive"}
+def _list_live_addresses(cluster: ClusterJson) -> dict[str, str]:
+    return {m.name: m.api for m in cluster.members if m.liveness == "alive"}
 
 
-def _query_members(session: Session, cluster: Json, names: Sequence[str]) -> dict[str, list[Json]]:
+def _query_members(
+    session: Session, cluster: ClusterJson, names: Sequence[str]
+) -> dict[str, list[BaseProblemJson]]:
     """Return the problems of those members that respond at their own address."""
     addresses = _list_live_addresses(cluster)
     live_names = [name for name in names if name in addresses][:QUERIED_MEMBERS_MAX]
@@ -146,53 +164,47 @@ def _query_members(session: Session, cluster: Json, names: Sequence[str]) -> dic
     return reports
 
 
-def _query_problems(session: Session, name: str, address: str) -> list[Json]:
+def _query_problems(session: Session, name: str, address: str) -> list[BaseProblemJson]:
     client = session.client_of_member(address, MEMBER_TIMEOUT_S)
-    response = client.request("GET", "/v1/problems", {"scope": "node"}, accept=(500,))
+    response = client.call(api.problems.list_problems({"scope": "node"}), accept=(500,))
     if response.status == 500:
         return [_failed_check_problem(name)]
-    return list(response.json()["problems"])
+    return list(response.value.problems)
 
 
 def _query_readiness(client: NodeClient) -> str | None:
     """Return why a node does not serve clients, "" if it does, or None if that is unknown."""
     try:
-        response = client.get_once("/readyz")
+        response = client.call_once(api.cluster.check_readiness())
     except NetworkError as error:
         # The other members may need seconds to notice that it has stopped.
         return "It is not running." if error.is_refused else None
     if response.status == 200 and b'"problem"' in response.body:  # It is full or read-only.
-        report = response.json()
-        return str(report.get("detail") or report["problem"])
+        report = response.value
+        return str(report.detail or report.problem)
     return client.make_failure(response).message if response.status == 503 else ""
 
 
-def _failed_check_problem(node: str) -> Json:
+def _failed_check_problem(node: str) -> BaseProblemJson:
     message = f"{node} failed to list its problems, so its health is unknown."
     return _make_problem("check_failed", "warn", node, message, f"Read the log of {node}.")
 
 
-def _infer_problems(client: NodeClient, cluster: Json) -> Iterator[Json]:
+def _infer_problems(client: NodeClient, cluster: ClusterJson) -> Iterator[BaseProblemJson]:
     """Infer problems from membership and readiness, if `/v1/problems` has failed."""
-    node = cluster["node"]
-    members = [m for m in cluster["members"] if is_in_ring(m)]
-    for name in (m["name"] for m in members if m["liveness"] in ("dead", "left")):
+    node = cluster.node
+    members = [m for m in cluster.members if is_in_ring(m)]
+    for name in (m.name for m in members if m.liveness in ("dead", "left")):
         yield _make_problem("node_away", "warn", name, f"{name} is down.", f"Start {name} again.")
     if reason := _query_readiness(client):
         # No file is affected if the node only joins or leaves.
-        is_active = any(m["name"] == node and m["role"] == "active" for m in members)
+        is_active = any(m.name == node and m.role == "active" for m in members)
         message = f"{node} is not ready. {reason}"
         yield _make_problem("not_ready", "bad" if is_active else "warn", node, message)
     yield _failed_check_problem(node)
 
 
-def _make_problem(code: str, severity: str, about: str, message: str, *remedies: str) -> Json:
-    actions = [{"text": remedy, "command": ""} for remedy in remedies]
-    return {
-        "code": code,
-        "severity": severity,
-        "about": about,
-        "says": message,
-        "means": "",
-        "do": actions,
-    }
+def _make_problem(
+    code: str, severity: Severity, about: str, message: str, *remedies: str
+) -> BaseProblemJson:
+    return BaseProblemJson(code, severity, "", about, message, "", tuple(map(Remedy, remedies)))

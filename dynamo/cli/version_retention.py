@@ -3,8 +3,9 @@
 `old_versions` is one rule among others, and the earliest expiry wins.
 """
 
-from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
+
+from dynamo.api.settings import Settings
 
 
 class EarlierExpiry(NamedTuple):
@@ -16,16 +17,18 @@ class EarlierExpiry(NamedTuple):
         return f"The lifecycle rule {self.rule_id!r} deletes old versions{files} sooner."
 
 
-def list_earlier_expiries(
-    settings: Mapping[str, Any], retention: Mapping[str, Any] | None
-) -> list[EarlierExpiry]:
-    """Check the `other_rules` of a bucket's settings. Without `retention`, versions are kept."""
+def list_earlier_expiries(settings: Settings, days: int | None) -> list[EarlierExpiry]:
+    """Check the `other_rules` of a bucket's settings. Without `days`, versions are kept."""
     expiries = []
-    for rule in settings.get("lifecycle", {}).get("Rules", ()):
+    for rule in (settings.lifecycle or {}).get("Rules", ()):
         action = rule.get("NoncurrentVersionExpiration")
-        if not action or rule["Status"] != "Enabled" or rule["ID"] not in settings["other_rules"]:
+        if (
+            not action
+            or rule["Status"] != "Enabled"
+            or rule["ID"] not in (settings.other_rules or ())
+        ):
             continue
-        if retention is None or action.get("NoncurrentDays", 1) < retention["days"]:
+        if days is None or action.get("NoncurrentDays", 1) < days:
             conditions = (rule.get("Prefix"), *rule.get("Filter", {}).values())
             expiries.append(EarlierExpiry(rule["ID"], not any(conditions)))
     return expiries

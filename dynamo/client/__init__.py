@@ -5,6 +5,7 @@ request_headers, bucket_properties   its arguments
 reads, open_file                     `stat` and `get`, and the file object of `open`
 put_content                          the `data` and `length` of `put`
 derived_metadata                     what an update must not carry over
+calls                                the URL and the reply of a route in `dynamo.api`
 node_client, attempts, node_list     retries and failover
 known_members                        the members to which requests may fail over
 user_files                           where the login and the known members are stored
@@ -23,35 +24,22 @@ node_release                         the refusal of a node whose release is not 
 login, failure                       credentials and errors
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from dynamo.client.failure import Failure
-    from dynamo.client.library import Client
-    from dynamo.client.open_file import OpenFile
-    from dynamo.client.results import (
-        CommonPrefix,
-        ConditionFailed,
-        Conflict,
-        FetchedFile,
-        FetchedSibling,
-        FileInfo,
-        FileStat,
-        FileVersion,
-        NotFound,
-        PutResult,
-    )
-else:
-
-    def __getattr__(name: str) -> object:
-        """Import the library on first use, so that the command line starts without it."""
-        if name not in __all__:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        modules = {"Client": "library", "Failure": "failure", "OpenFile": "open_file"}
-        module = modules.get(name, "results")
-        return getattr(import_module(f"{__name__}.{module}"), name)
-
+# The command line starts without the library.
+lazy from .failure import Failure
+lazy from .library import Client
+lazy from .open_file import OpenFile
+lazy from .results import (
+    CommonPrefix,
+    ConditionFailed,
+    Conflict,
+    FetchedFile,
+    FetchedSibling,
+    FileInfo,
+    FileStat,
+    FileVersion,
+    NotFound,
+    PutResult,
+)
 
 __all__ = [
     "Client",

@@ -3,11 +3,11 @@
 from collections.abc import Callable, Mapping
 from math import ceil
 
-from dynamo.client.failure import Failure
-from dynamo.client.network_errors import NetworkError, Unreachable
-from dynamo.client.node_list import NodeList, display_url
-from dynamo.client.queue_wait import QueueTimeout
-from dynamo.common.bounds import backoff
+from ..common.bounds import backoff
+from .failure import Failure
+from .network_errors import NetworkError, Unreachable
+from .node_list import NodeList, display_url
+from .queue_wait import QueueTimeout
 
 ROUNDS_MAX = 5
 """The maximum number of rounds over the addresses."""

@@ -6,12 +6,12 @@ become siblings, while one node orders them.
 
 from threading import Lock
 
-from dynamo.client.attempts import RetryState
-from dynamo.client.balanced_nodes import BalancedNodeList, file_name
-from dynamo.client.login import Login
-from dynamo.client.network_errors import ErrorAdvice, NetworkError
-from dynamo.client.node_client import READ_TIMEOUT_S, SIBLING_STATUSES, NodeClient, Timing, read_all
-from dynamo.common.bounds import BoundedMap
+from ..common.bounds import BoundedMap
+from .attempts import RetryState
+from .balanced_nodes import BalancedNodeList, file_name
+from .login import Login
+from .network_errors import ErrorAdvice, NetworkError
+from .node_client import READ_TIMEOUT_S, SIBLING_STATUSES, NodeClient, Timing, read_all
 
 READY_TIMEOUT_S = 0.75
 """The timeout of the readiness check for a new or failed address, if another one is available."""

@@ -6,7 +6,7 @@ from hashlib import blake2b
 from math import inf
 from urllib.parse import unquote_to_bytes
 
-from dynamo.client.node_list import NodeList
+from .node_list import NodeList
 
 RECHECK_S = 2.0
 """How long an address is avoided after one failure. Other processes may still be using it."""

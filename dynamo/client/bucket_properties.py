@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 from typing import Annotated, Any
 
-from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.text.values import SIZE, MalformedQuantity, coerce_strings, describe_type
+from ..text.values import SIZE, MalformedQuantity, coerce_strings, describe_type
+from .failure import EXIT_USAGE, Failure
 
 
 def find_differences(properties: Mapping[str, Any], bucket: Mapping[str, Any]) -> list[str]:

@@ -1,13 +1,14 @@
 """Deletes many files with one request."""
 
-import json
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 
-from dynamo.client.failure import Failure
-from dynamo.client.keepalive import with_idempotency_key
-from dynamo.client.node_client import NodeClient
-from dynamo.client.paths import StoredPath
+from .. import api
+from .calls import NodeAnswer, encode_body
+from .failure import Failure
+from .keepalive import with_idempotency_key
+from .node_client import NodeClient
+from .paths import StoredPath
 
 BATCH_FILES = 250
 """A batch that even a slow cluster deletes before a load balancer resends it. Nodes take 1,000."""
@@ -48,7 +49,7 @@ def delete_files(
 
     def delete_alone(key: str) -> bool:
         try:
-            client.request("DELETE", StoredPath(bucket, key).url, headers=headers)
+            client.call(api.files.delete_object(bucket, key, {}), headers=headers)
         except Failure as failure:
             if earlier_failure := outcomes.get(key):
                 failure.is_outcome_unknown |= earlier_failure.is_outcome_unknown
@@ -79,12 +80,12 @@ def _share_refusal(bucket: str, keys: Sequence[str], refusal: Failure) -> Outcom
 def _delete_together(
     client: NodeClient, bucket: str, keys: Sequence[str], headers: Mapping[str, str]
 ) -> Outcomes:
-    url = f"{StoredPath(bucket, '').bucket_url}/objects"
-    response = client.request("DELETE", url, body={"keys": keys}, headers=headers)
-    result = response.json()
-    outcomes: Outcomes = dict.fromkeys(result["deleted"])
-    for file in result["failed"]:
-        error = file["error"]
-        file_response = response._replace(status=error["status"], body=json.dumps(error).encode())
-        outcomes[file["key"]] = client.make_failure(file_response)
+    deletion = api.files.delete_objects(bucket, {}, api.files.FileListJson(list(keys)))
+    response = client.call(deletion, headers=headers)
+    result = response.value
+    outcomes: Outcomes = dict.fromkeys(result.deleted)
+    for file in result.failed:
+        error = file.error
+        file_response = NodeAnswer(error.status, response.headers, encode_body(error))
+        outcomes[file.key] = client.make_failure(file_response)
     return outcomes

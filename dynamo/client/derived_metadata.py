@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from blake3 import blake3
 
-from dynamo.client.request_headers import META_PREFIX
+from .request_headers import META_PREFIX
 
 _TOOL_NAMES = (
     *("mtime", "md5chksum"),  # rclone, s3fs

@@ -2,18 +2,20 @@
 
 import re
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from blake3 import blake3
 
-from dynamo.client.failure import Failure
-from dynamo.client.node_client import BLOCK_BYTES, SIBLING_STATUSES, NodeClient, read_all
-from dynamo.client.paths import StoredPath
-from dynamo.client.request_headers import format_range
-from dynamo.text.phrases import escape_control_chars, format_count, render_local_time, render_size
+from .. import api
+from ..text.phrases import escape_control_chars, format_count, render_local_time, render_size
+from .calls import url_of
+from .failure import Failure
+from .node_client import BLOCK_BYTES, SIBLING_STATUSES, NodeClient, read_all
+from .paths import Quorum, StoredPath, list_siblings, read_file
+from .request_headers import format_range
 
 if TYPE_CHECKING:
-    from dynamo.client.transport import StreamedResponse
+    from .transport import StreamedResponse
 
 RESUMES_MAX = 100
 """The maximum number of times that a download is resumed."""
@@ -40,7 +42,7 @@ class Download:
         version_option: str = "--version",
         *,
         byte_range: str = "",
-        r: int | str | None = None,
+        r: Quorum = None,
     ) -> None:
         """Start a download. `version` selects a sibling or an old version.
 
@@ -53,7 +55,7 @@ class Download:
         self._version = version
         self._r = r
         self._version_option = version_option
-        self._target = path.url_with(version=version or None, r=r)
+        self._target = url_of(read_file(path, version or None, r))
         self._response = self._open({"Range": byte_range} if byte_range else {})
         self.headers = self._response.headers
         length = self.headers.get("Content-Length")
@@ -165,18 +167,18 @@ class Download:
         error_response = read_all(response)
         if error_response.status in SIBLING_STATUSES:
             failure = self._client.make_failure(
-                error_response, self._describe_siblings(error_response.json()["versions"])
+                error_response, self._describe_siblings(list_siblings(error_response))
             )
             failure.code = "siblings"
             raise failure
         raise self._client.make_failure(error_response)
 
-    def _describe_siblings(self, versions: list[dict[str, Any]]) -> str:
+    def _describe_siblings(self, versions: list[api.files.SiblingJson]) -> str:
         now = self._client.timing.wall()
         lines = [
-            f"  {escape_control_chars(version['id'])}  from "
-            f"{escape_control_chars(version['node'])}, "
-            f"{render_local_time(version['modified'], now)}, {render_size(version['size'])}"
+            f"  {escape_control_chars(version.id)}  from "
+            f"{escape_control_chars(version.node)}, "
+            f"{render_local_time(version.modified, now)}, {render_size(version.size)}"
             for version in versions
         ]
         return (

@@ -8,9 +8,9 @@ import os
 from contextlib import suppress
 from typing import NamedTuple
 
-from dynamo.client.user_files import locate_user_file
-from dynamo.common.atomic_file import replace_file
-from dynamo.common.bounds import BoundedMap
+from ..common.atomic_file import replace_file
+from ..common.bounds import BoundedMap
+from .user_files import locate_user_file
 
 CLUSTERS_MAX = 16
 """The maximum number of cache entries. The least recently updated one is evicted."""

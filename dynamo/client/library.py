@@ -6,26 +6,31 @@ import secrets
 import warnings
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any, Literal, Self, overload
+from typing import Any, Literal, Self, Unpack, overload
 
-from dynamo.client.balanced_client import BalancedClient
-from dynamo.client.balanced_nodes import BalancedNodeList
-from dynamo.client.bucket_properties import find_differences
-from dynamo.client.derived_metadata import headers_for_update
-from dynamo.client.download import Download, FileReplaced
-from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.client.keepalive import with_idempotency_key
-from dynamo.client.login import check_credential, effective_login, read_ca
-from dynamo.client.multipart import UploadTarget
-from dynamo.client.network_errors import ErrorAdvice
-from dynamo.client.node_client import REAL_TIME, NodeAnswer, NodeClient, Timing
-from dynamo.client.node_list import DEFAULT_NODE, node_url
-from dynamo.client.open_file import OpenFile
-from dynamo.client.partition_aware import PartitionAwareClient
-from dynamo.client.paths import StoredPath, list_pages
-from dynamo.client.put_content import ExactLengthReader, as_readable, read_bytes
-from dynamo.client.reads import RACES_MAX, fetch_file, stat_file
-from dynamo.client.request_headers import (
+from .. import api
+from ..api.fields import WriteQuery
+from ..api.files import LimitedPutQuery
+from ..api.route import Call
+from .balanced_client import BalancedClient
+from .balanced_nodes import BalancedNodeList
+from .bucket_properties import find_differences
+from .calls import Answer, NodeAnswer, encode_body
+from .derived_metadata import headers_for_update
+from .download import Download, FileReplaced
+from .failure import EXIT_USAGE, Failure
+from .keepalive import with_idempotency_key
+from .login import check_credential, effective_login, read_ca
+from .multipart import UploadTarget
+from .network_errors import ErrorAdvice
+from .node_client import REAL_TIME, NodeClient, RequestOptions, Timing
+from .node_list import DEFAULT_NODE, node_url
+from .open_file import OpenFile
+from .partition_aware import PartitionAwareClient
+from .paths import Quorum, StoredPath, list_pages, with_w
+from .put_content import ExactLengthReader, as_readable, read_bytes
+from .reads import RACES_MAX, fetch_file, stat_file
+from .request_headers import (
     check_version,
     content_headers,
     format_range,
@@ -33,7 +38,7 @@ from dynamo.client.request_headers import (
     require_value,
     write_condition_headers,
 )
-from dynamo.client.results import (
+from .results import (
     CommonPrefix,
     FetchedFile,
     FileInfo,
@@ -47,14 +52,11 @@ from dynamo.client.results import (
     parse_version,
     specific_errors,
 )
-from dynamo.client.stored_copy import StoredCopy
-from dynamo.client.stored_move import require_source_deleted, send_move
-from dynamo.client.upload import Uploader
-from dynamo.client.upload_source import ProgressCallback, Readable
-from dynamo.client.versions import delete_version, list_file_versions, list_versions
-
-Quorum = int | Literal["quorum"] | None
-"""A number of replicas, a majority of them, or None for the bucket's setting."""
+from .stored_copy import StoredCopy
+from .stored_move import require_source_deleted, send_move
+from .upload import Uploader
+from .upload_source import ProgressCallback, Readable
+from .versions import delete_version, list_file_versions, list_versions
 
 BUCKET_CACHE_S = 10.0
 """How long `update` remembers whether a bucket keeps siblings."""
@@ -122,18 +124,19 @@ class Client:
 
     def buckets(self) -> builtins.list[str]:
         """Return the names of the buckets that this client may see."""
-        return [bucket["name"] for bucket in self.request("GET", "/v1/buckets").json()["buckets"]]
+        return [bucket.name for bucket in self._call(api.buckets.list_buckets()).value.buckets]
 
     def create_bucket(self, bucket: str, **properties: Any) -> None:
         """Create a bucket with properties such as `conflicts="latest"`, unless it exists.
 
         An existing bucket with other properties is an error: a change could discard its siblings.
         """
-        path = _bucket_path(bucket)
-        response = self.request("GET", path, accept=(403, 404))
+        require_value(bucket, "bucket")
+        response = self._call(api.buckets.get_bucket(bucket), accept=(403, 404))
         if response.status != 200:
-            with self._node_client() as client:
-                client.request("PUT", path, body=properties)
+            # The node checks the names and the values, and its errors have advice.
+            creation = api.buckets.put_bucket(bucket, api.buckets.BucketChangeJson())
+            self._call(creation, json_body=encode_body(properties))
         elif differences := find_differences(properties, response.json()):
             message = (
                 f"The bucket {bucket!r} exists with another value for {', '.join(differences)}."
@@ -144,7 +147,9 @@ class Client:
         """Delete a bucket with all its files, if it exists."""
         self._conflict_modes.pop(bucket, None)
         with _suppress_replaced_error(), suppress(NotFound):
-            self.request("DELETE", f"{_bucket_path(bucket)}?recursive=true")
+            self._call(
+                api.buckets.delete_bucket(require_value(bucket, "bucket"), {"recursive": True})
+            )
 
     @overload
     def list(
@@ -177,16 +182,16 @@ class Client:
         `page_size` limits the entries of one request, as a policy on `s3:max-keys` may require.
         """
         folder = StoredPath(require_value(bucket, "bucket"), prefix)
-        query: dict[str, str | int] = {"delimiter": delimiter} if delimiter else {}
+        query: api.files.ListQuery = {"delimiter": delimiter} if delimiter else {}
         if page_size is not None:
             query["limit"] = page_size
         if r is not None:
             query["r"] = r
         with self._node_client() as client:
-            for response in list_pages(client, folder, recursive=True, **query):
-                page = response.json()
+            for response in list_pages(client, folder, query, recursive=True):
+                page = response.value
                 entries: builtins.list[FileInfo | CommonPrefix]
-                entries = [*map(parse_entry, page["objects"]), *map(CommonPrefix, page["prefixes"])]
+                entries = [*map(parse_entry, page.objects), *map(CommonPrefix, page.prefixes)]
                 yield from sorted(entries, key=lambda entry: entry.key)
 
     def stat(
@@ -298,7 +303,7 @@ class Client:
         headers |= content_headers(content_type, cache_control, content_disposition)
         if length is not None:
             data = ExactLengthReader(as_readable(data), length)
-        target = UploadTarget(_file_path(bucket, key), headers, {"w": w})
+        target = UploadTarget(_file_path(bucket, key), headers, with_w(LimitedPutQuery(), w))
         return self._upload(target, data, part_size, progress)
 
     def copy(
@@ -322,11 +327,11 @@ class Client:
         """
         source = _file_path(bucket, key)
         headers = write_condition_headers(context, if_match, if_absent)
-        target = UploadTarget(_file_path(to_bucket, to_key), headers, {"w": w})
+        target = UploadTarget(_file_path(to_bucket, to_key), headers, with_w(LimitedPutQuery(), w))
         check_version(version)
         with _suppress_replaced_error(), self._node_client() as client:
             copy = StoredCopy(Uploader(client), source, target, version, "version=")
-            return parse_put_result(copy.run(_ignore_progress, tags=tags).json())
+            return parse_put_result(copy.run(_ignore_progress, tags=tags).value)
         return _REPLACED
 
     def move(
@@ -342,7 +347,7 @@ class Client:
         with self._node_client() as client:
             response = send_move(client, source, target, overwrite=overwrite)
         require_source_deleted(response, target)
-        return parse_put_result(response.json())
+        return parse_put_result(response.value)
 
     def delete(
         self,
@@ -354,9 +359,9 @@ class Client:
         w: Quorum = None,
     ) -> None:
         """Delete a file, if it exists. `context` and `if_match` work as in `put`."""
-        url = _file_path(bucket, key).url_with(w=w)
+        deletion = api.files.delete_object(*_file_path(bucket, key), with_w(WriteQuery(), w))
         with _suppress_replaced_error():
-            self.request("DELETE", url, None, write_condition_headers(context, if_match))
+            self._call(deletion, headers=write_condition_headers(context, if_match))
 
     def versions(self, bucket: str, key: str) -> Iterator[FileVersion]:
         """Yield the versions of a file, newest first. Raise `NotFound` if it has none."""
@@ -383,13 +388,13 @@ class Client:
 
     def tags(self, bucket: str, key: str) -> dict[str, str]:
         """Return the tags of a file. Raise `Conflict` if it has several siblings."""
-        return dict(self.request("GET", _file_path(bucket, key).route_url("tags")).json()["tags"])
+        return self._call(api.files.get_tags(*_file_path(bucket, key))).value.tags
 
     def set_tags(self, bucket: str, key: str, tags: Mapping[str, str]) -> None:
         """Replace all tags of a file. Raise `Conflict` if it has several siblings."""
-        url = _file_path(bucket, key).route_url("tags")
-        with _suppress_replaced_error(), self._node_client() as client:
-            client.request("PUT", url, body={"tags": dict(tags)})
+        file = _file_path(bucket, key)
+        with _suppress_replaced_error():
+            self._call(api.files.put_tags(*file, api.files.FileTags(dict(tags))))
 
     def presign(
         self,
@@ -408,21 +413,13 @@ class Client:
         `public_url` is the store's address for the URL's holder. A browser saves a GET as
         `download_name`. A PUT must have the `content_type`, and at most `max_bytes`.
         """
-        link = {
-            "bucket": bucket,
-            "key": key,
-            "method": method,
-            "seconds": seconds,
-            "public_url": public_url,
-            "download_name": download_name,
-            "content_type": content_type,
-            "max_bytes": max_bytes,
-        }
-        with self._node_client() as client:
-            signed_link = client.request("POST", "/v1/links", body=link).json()
-        if "warning" in signed_link:
-            warnings.warn(signed_link["warning"], stacklevel=2)
-        return str(signed_link["url"])
+        link = api.access.NewLinkJson(
+            bucket, key, None, method, seconds, public_url, download_name, content_type, max_bytes
+        )
+        signed_link = self._call(api.access.create_link(link)).value
+        if signed_link.warning:
+            warnings.warn(signed_link.warning, stacklevel=2)
+        return signed_link.url
 
     def update(
         self,
@@ -506,6 +503,10 @@ class Client:
                 repeat=method != "POST",
             )
 
+    def _call[R](self, call: Call[R], **options: Unpack[RequestOptions]) -> Answer[R]:
+        with self._node_client() as client:
+            return client.call(call, **options)
+
     def _upload(
         self,
         target: UploadTarget,
@@ -517,19 +518,23 @@ class Client:
         with _suppress_replaced_error(), self._node_client() as client:
             uploader = Uploader(client, part_size)
             response = uploader.upload_file(file, target, progress or _ignore_progress)
-            return parse_put_result(response.json())
+            return parse_put_result(response.value)
         return _REPLACED
 
     def _replace_content(
         self, file: StoredPath, data: bytes, headers: Mapping[str, str], r: Quorum, w: Quorum
     ) -> None:
-        query = {"r": r, "w": w, "keep_attributes": "true"}
+        query = with_w(LimitedPutQuery(keep_attributes=True), w)
+        if r is not None:
+            query["r"] = r
         self._upload(UploadTarget(file, with_idempotency_key(headers), query), data)
 
     def _conflict_mode(self, bucket: str) -> str:
         mode, expires_at = self._conflict_modes.get(bucket, ("", 0.0))
         if not mode or self._timing.now() >= expires_at:
-            mode = self.request("GET", _bucket_path(bucket)).json()["conflicts"]
+            mode = self._call(
+                api.buckets.get_bucket(require_value(bucket, "bucket"))
+            ).value.conflicts
             self._conflict_modes[bucket] = mode, self._timing.now() + BUCKET_CACHE_S
         return mode
 
@@ -560,10 +565,6 @@ def _suppress_replaced_error() -> Iterator[None]:
     except Failure as failure:
         if failure.code != "replaced":
             raise
-
-
-def _bucket_path(bucket: str) -> str:
-    return StoredPath(require_value(bucket, "bucket"), "").bucket_url
 
 
 def _file_path(bucket: str, key: str) -> StoredPath:

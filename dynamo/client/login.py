@@ -17,14 +17,14 @@ from ssl import PROTOCOL_TLS_CLIENT, SSLContext, SSLError
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.client.node_list import is_loopback
-from dynamo.client.user_files import locate_user_file
-from dynamo.common.atomic_file import replace_file
-from dynamo.common.paths import exists
-from dynamo.text.credentials import normalize_key
-from dynamo.text.decoding import BOM, decode_text
-from dynamo.text.pem import read_certificates
+from ..common.atomic_file import replace_file
+from ..common.paths import exists
+from ..text.credentials import normalize_key
+from ..text.decoding import BOM, decode_text
+from ..text.pem import read_certificates
+from .failure import EXIT_USAGE, Failure
+from .node_list import is_loopback
+from .user_files import locate_user_file
 
 FILE_BYTES_MAX = 1024 * 1024
 BACKUP_SUFFIX = ".replaced"

@@ -11,14 +11,18 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from queue import SimpleQueue
 from threading import Lock, Thread
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from dynamo.client.failure import EXIT_TEMPFAIL, Failure
-from dynamo.client.keepalive import post_with_keepalive
-from dynamo.client.node_client import NodeAnswer, NodeClient
-from dynamo.client.paths import StoredPath
-from dynamo.client.upload_limits import MIB
-from dynamo.client.upload_source import ProgressCallback, StreamSource, report_progress
+from .. import api
+from ..api.files import KeepAttributes, LimitedPutQuery, StoredFileJson
+from ..api.route import Call
+from .calls import Answer
+from .failure import EXIT_TEMPFAIL, Failure
+from .keepalive import post_with_keepalive
+from .node_client import NodeClient
+from .paths import StoredPath, with_w
+from .upload_limits import MIB
+from .upload_source import ProgressCallback, StreamSource, report_progress
 
 CONCURRENT_PARTS = 6
 MEMORY_BYTES_MAX = 160 * MIB
@@ -32,10 +36,11 @@ class UploadTarget(NamedTuple):
 
     path: StoredPath
     headers: Mapping[str, str] = {}
-    query: Mapping[str, str | int | None] = {}
+    query: LimitedPutQuery = {}
 
-    def url(self, route: str = "objects") -> str:
-        return self.path.route_url(route, **self.query)
+    @property
+    def put(self) -> Call[StoredFileJson]:
+        return api.files.put_object(*self.path, self.query)
 
     def select_headers(self, *, for_completion: bool) -> dict[str, str]:
         """Return the headers that concern the write, or else those that describe the file."""
@@ -48,10 +53,12 @@ class UploadTarget(NamedTuple):
 
 def create_upload(client: NodeClient, target: UploadTarget, idempotency_key: str) -> str:
     """Return the id of the unfinished upload with this key, or of a new one."""
-    url = target.path.route_url("uploads", keep_attributes=target.query.get("keep_attributes"))
+    query: KeepAttributes = {"keep_attributes": True} if target.query.get("keep_attributes") else {}
     headers = target.select_headers(for_completion=False) | {"Idempotency-Key": idempotency_key}
     with _translate_replaced_error():
-        return str(client.request("POST", url, headers=headers).json()["upload"])
+        return client.call(
+            api.uploads.create_upload(*target.path, query), headers=headers
+        ).value.upload
 
 
 @contextmanager
@@ -76,16 +83,17 @@ class MultipartUpload:
     ) -> None:
         self._client = client
         self._target = target
-        self._url = partial(target.path.route_url, "parts", upload=upload_id)
+        self._id = upload_id
+        self._w = target.query.get("w")
         self._on_progress = on_progress
         self.part_count = 0
         self.size = 0
         """The bytes that have been taken from the source."""
 
-        self._earlier_parts: dict[int, dict[str, Any]] = {}
-        self._stored_parts: dict[int, dict[str, Any]] = {}
+        self._earlier_parts: dict[int, api.uploads.StoredPart] = {}
+        self._stored_parts: dict[int, api.uploads.StoredPart] = {}
         self._running_sizes: dict[int, int] = {}
-        self._outcomes = SimpleQueue[dict[str, Any] | BaseException]()
+        self._outcomes = SimpleQueue[api.uploads.StoredPart | BaseException]()
         self._progress_lock = Lock()
         self._sent_by_part: dict[int, int] = {}
         self._sent_bytes = 0
@@ -93,16 +101,17 @@ class MultipartUpload:
 
     def find_earlier_parts(self) -> int:
         """Fetch the parts of an interrupted attempt, and return their total size."""
-        parts = self._client.request("GET", self._url()).json()["parts"]
-        self._earlier_parts = {part["number"]: part for part in parts}
-        return sum(part["size"] for part in parts)
+        listing = api.uploads.list_parts(*self._target.path, {"upload": self._id})
+        parts = self._client.call(listing).value.parts
+        self._earlier_parts = {part.number: part for part in parts}
+        return sum(part.size for part in parts)
 
-    def adopt_first_part(self, part: dict[str, Any]) -> None:
+    def adopt_first_part(self, part: api.uploads.StoredPart) -> None:
         """Count the part that the request which created this upload has stored."""
         self._stored_parts[1] = part
         self.part_count = 1
-        self.size = part["size"]
-        self._sent_bytes = part["size"]
+        self.size = part.size
+        self._sent_bytes = part.size
 
     def start_part(self, source: StreamSource, max_bytes: int) -> None:
         """Wait for room, read the next part and start to send it. Raise an earlier part's error."""
@@ -120,16 +129,20 @@ class MultipartUpload:
         # If the program is interrupted, it does not wait for this thread.
         Thread(target=self._run_part, args=(self.part_count, blocks), daemon=True).start()
 
-    def complete(self) -> NodeAnswer:
+    def complete(self) -> Answer[StoredFileJson]:
         while self._running_sizes:
             self._wait_for_part()
-        parts = [part for _, part in sorted(self._stored_parts.items())]
-        return post_with_keepalive(
-            self._client,
-            self._url(w=self._target.query.get("w")),
-            {"parts": parts, "size": self.size},
-            self._target.select_headers(for_completion=True),
+        parts = [
+            api.uploads.ChosenPart(number, part.etag, part.size)
+            for number, part in sorted(self._stored_parts.items())
+        ]
+        completion = api.uploads.complete_upload(
+            *self._target.path,
+            with_w(api.uploads.CompletionQuery(upload=self._id), self._w),
+            api.uploads.ChosenParts(parts, self.size),
         )
+        headers = self._target.select_headers(for_completion=True)
+        return post_with_keepalive(self._client, completion, headers)
 
     def stop(self) -> None:
         """End the running parts at their next block, and report no more progress."""
@@ -139,17 +152,17 @@ class MultipartUpload:
     def abort(self) -> None:
         """Try to remove the stored parts. Otherwise they expire."""
         with suppress(Failure):
-            self._client.request("DELETE", self._url())
+            self._client.call(api.uploads.delete_upload(*self._target.path, {"upload": self._id}))
 
     def _wait_for_part(self) -> None:
         outcome = self._outcomes.get()
         if isinstance(outcome, BaseException):
             raise outcome
-        self._stored_parts[outcome["number"]] = outcome
-        del self._running_sizes[outcome["number"]]
+        self._stored_parts[outcome.number] = outcome
+        del self._running_sizes[outcome.number]
 
     def _run_part(self, number: int, blocks: list[bytes]) -> None:
-        outcome: dict[str, Any] | BaseException
+        outcome: api.uploads.StoredPart | BaseException
         try:
             with _translate_replaced_error():
                 outcome = self._store_part(number, blocks)
@@ -158,25 +171,25 @@ class MultipartUpload:
         blocks.clear()  # The traceback of a failed attempt may refer to the list for long.
         self._outcomes.put(outcome)
 
-    def _store_part(self, number: int, blocks: list[bytes]) -> dict[str, Any]:
+    def _store_part(self, number: int, blocks: list[bytes]) -> api.uploads.StoredPart:
         size = sum(map(len, blocks))
         digest = hashlib.md5(usedforsecurity=False)
         for block in blocks:
             digest.update(block)
-        part = {"number": number, "size": size, "etag": digest.hexdigest()}
-        if part.items() <= self._earlier_parts.get(number, {}).items():
+        part = api.uploads.StoredPart(number, size, digest.hexdigest())
+        if part == self._earlier_parts.get(number):
             self._count_progress(number, size)
             return part
-        response = self._client.request(
-            "PUT",
-            self._url(part=number, w=self._target.query.get("w")),
+        query = with_w(api.uploads.PartQuery(upload=self._id, part=number), self._w)
+        response = self._client.call(
+            api.uploads.put_part(*self._target.path, query),
             blocks=lambda: report_progress(blocks, partial(self._count_progress, number)),
             headers={
                 "Content-Length": str(size),
                 "Content-MD5": b64encode(digest.digest()).decode(),
             },
         )
-        return part | {"etag": response.json()["etag"]}
+        return response.value
 
     def _count_progress(self, number: int, sent_bytes: int) -> None:
         with self._progress_lock:

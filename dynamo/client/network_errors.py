@@ -6,8 +6,8 @@ from socket import gaierror
 from ssl import SSLCertVerificationError, SSLEOFError, SSLError, SSLZeroReturnError
 from typing import NamedTuple
 
-from dynamo.client.failure import Failure
-from dynamo.client.node_list import display_url
+from .failure import Failure
+from .node_list import display_url
 
 VALIDITY_ERRORS = (9, 10)
 HOST_NAME_ERRORS = (62, 64)

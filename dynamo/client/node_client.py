@@ -12,26 +12,26 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
 from functools import partial
-from http.client import HTTPMessage
 from io import BytesIO
 from math import inf
-from typing import TYPE_CHECKING, Any, NamedTuple
-from urllib.parse import quote, urlencode
+from typing import Any, NamedTuple, TypedDict, Unpack
 
-from dynamo.client.attempts import RetryState
-from dynamo.client.failure import EXIT_FAILURE, EXIT_STATUSES, EXIT_TEMPFAIL, Failure
-from dynamo.client.known_members import CachedCluster
-from dynamo.client.login import NO_LOGIN, Login
-from dynamo.client.network_errors import COMMAND_ADVICE, ErrorAdvice, NetworkError, explain_outage
-from dynamo.client.node_list import NodeList, display_url
-from dynamo.client.node_release import RELEASE_ADVICE, check_cluster_release
-from dynamo.client.queue_wait import CHECK_INTERVAL_S, RequestTimeoutExtender
-from dynamo.text.manage_header import manage_headers
-from dynamo.text.phrases import escape_control_chars
+from .. import api
+from ..api.route import Call
+from ..text.manage_header import manage_headers
+from ..text.phrases import escape_control_chars
+from .attempts import RetryState
+from .calls import Answer, NodeAnswer, encode_body, url_of
+from .failure import EXIT_FAILURE, EXIT_STATUSES, EXIT_TEMPFAIL, Failure
+from .known_members import CachedCluster
+from .login import NO_LOGIN, Login
+from .network_errors import COMMAND_ADVICE, ErrorAdvice, NetworkError, explain_outage
+from .node_list import NodeList, display_url
+from .node_release import RELEASE_ADVICE, check_cluster_release
+from .queue_wait import CHECK_INTERVAL_S, RequestTimeoutExtender
 
-if TYPE_CHECKING:
-    from dynamo.client.transport import StreamedResponse
-
+# Help and local commands start without urllib3.
+lazy from .transport import ConnectionPools, StreamedResponse
 
 READ_TIMEOUT_S = 15.0
 """The read timeout for a silent node. A busy one gets `QUEUE_S` more."""
@@ -73,25 +73,19 @@ class Timing(NamedTuple):
 REAL_TIME = Timing(time.monotonic, time.sleep, time.time)  # noqa: TID251
 
 
+class RequestOptions(TypedDict, total=False):
+    """The options of `NodeClient.request`."""
+
+    json_body: bytes
+    blocks: BodyFactory
+    headers: Mapping[str, str]
+    accept: tuple[int, ...]
+    repeat: bool
+    has_keepalive: bool
+
+
 class BodyConsumed(Failure):
     """Raised by a request body that cannot be produced a second time."""
-
-
-class NodeAnswer(NamedTuple):
-    """A fully read HTTP response."""
-
-    status: int
-    headers: HTTPMessage
-    body: bytes
-
-    def json(self) -> Any:
-        """Parse the body. Raise `Failure` if it is not JSON."""
-        try:
-            return json.loads(self.body)
-        except ValueError:
-            raise Failure(
-                "The response is not JSON. Check that this is the address of a node."
-            ) from None
 
 
 class NodeClient:
@@ -108,11 +102,9 @@ class NodeClient:
         advice: ErrorAdvice = COMMAND_ADVICE,
     ) -> None:
         """`keep_errors` attaches response bodies to failures."""
-        # Imported lazily, so that help and local commands start without urllib3.
-        from dynamo.client.transport import ConnectionPools
-
         self.nodes = nodes
         self.timing = timing
+        self.on_answer: Callable[[Answer[Any]], None] = lambda _: None
         self._login = login
         self._advice = advice
         self._keep_errors = keep_errors
@@ -124,20 +116,32 @@ class NodeClient:
         self._thread_state = threading.local()
         """The `node` and `attempts` of the calling thread's last request, for `make_failure`."""
 
+    def call[R](self, call: Call[R], **options: Unpack[RequestOptions]) -> Answer[R]:
+        """Send the request of a declared route, as `request` does."""
+        if (body := call.arguments.get("body")) is not None:
+            options.setdefault("json_body", encode_body(body))
+        answer = Answer(call, self.request(call.route.method, url_of(call), **options))
+        self.on_answer(answer)
+        return answer
+
+    def fetch_or_none[R](self, call: Call[R], accept: tuple[int, ...]) -> R | None:
+        """Return the reply, or None if the status is an error that is in `accept`."""
+        answer = self.call(call, accept=accept)
+        return answer.value if answer.status == 200 else None
+
     def request(
         self,
         method: str,
-        path: str,
-        query: Mapping[str, str | int] | None = None,
+        target: str,
         *,
-        body: Any = None,
+        json_body: bytes | None = None,
         blocks: BodyFactory | None = None,
         headers: Mapping[str, str] | None = None,
         accept: tuple[int, ...] = (),
         repeat: bool = True,
         has_keepalive: bool = False,
     ) -> NodeAnswer:
-        """Send a request, with `body` as JSON, and return the response.
+        """Send a request, and return the response.
 
         Raise `Failure` if the status is an error that is not in `accept`. Unless `repeat`, a
         request that may have taken effect is not sent again. `blocks` and `has_keepalive` are
@@ -149,14 +153,12 @@ class NodeClient:
         )
         if is_new_key:
             request_headers["Idempotency-Key"] = secrets.token_hex(16)
-        if body is not None:
-            data = json.dumps(body, ensure_ascii=False).encode()
+        if json_body is not None:
             request_headers |= {
                 "Content-Type": "application/json",
-                "Content-Length": str(len(data)),
+                "Content-Length": str(len(json_body)),
             }
-            blocks = lambda: (data,)  # noqa: E731
-        target = f"{path}?{urlencode(query, quote_via=quote)}" if query else path
+            blocks = lambda: (json_body,)  # noqa: E731
         exchange = partial(
             self.exchange,
             method,
@@ -179,37 +181,34 @@ class NodeClient:
             raise failure if repeat else _add_unknown_outcome_note(failure)
         return response
 
-    def get_json_or_none(self, path: str, accept: tuple[int, ...]) -> Any:
-        """Return the JSON of a GET, or None if the status is an error that is in `accept`."""
-        response = self.request("GET", path, accept=accept)
-        return response.json() if response.status == 200 else None
-
     def prefers_key(self, path: str) -> bool:
         """Return True if a request for `path` is first sent with an access key."""
         return self._login.credentials(self._last_node, path)[:1] == [self._login.key]
 
-    def fetch_cluster(self) -> NodeAnswer:
+    def fetch_cluster(self) -> Answer[api.cluster.ClusterJson]:
         """Fetch `/v1/cluster`, check the node's release, and cache the members for failover."""
         self.nodes.needs_members = False
-        response = self.request("GET", "/v1/cluster", accept=(404,))
+        response = self.call(api.cluster.get_cluster(), accept=(404,))
         if response.status == 404:
             raise Failure(
                 f"{display_url(self.nodes.current_url)} is not the API port of a node. Use "
                 "listen.api from the node's configuration.",
                 ends_all=True,
             )
-        cluster = response.json()
+        cluster = response.json()  # Any release must be recognized.
         with suppress(KeyError, TypeError):  # The server may be no node at all.
             check_cluster_release(display_url(self._last_node), cluster)
         self.nodes.learn_members(cluster)
         return response
 
-    def get_once(self, path: str) -> NodeAnswer:
+    def call_once[R](self, call: Call[R]) -> Answer[R]:
         """Send one GET without retries. Raise `NetworkError` if there is no response."""
         node = self._thread_state.node = self.nodes.current_url
         self._probe(node)
-        headers = self._auth_header(node, path)
-        return read_all(self._pools.send(node, "GET", path, headers, None, self._read_timeout_s))
+        url = url_of(call)
+        headers = self._auth_header(node, url)
+        stream = self._pools.send(node, "GET", url, headers, None, self._read_timeout_s)
+        return Answer(call, read_all(stream))
 
     def exchange[T](
         self,
@@ -368,7 +367,7 @@ class NodeClient:
     def _discover_nodes(self) -> None:
         """Discover nodes through `/v1/access`, which needs no admin token."""
         self.nodes.needs_members = False
-        response = self.request("GET", "/v1/access", accept=(404,))
+        response = self.call(api.access.get_access(), accept=(404,))
         if response.status == 404:
             self.fetch_cluster()  # Its error says what is at this address.
         greeting = self.request("GET", "/", headers=_ACCEPT_JSON, accept=(401, 403, 404))
@@ -457,15 +456,6 @@ class NodeClient:
         )
         failure.is_outcome_unknown = attempts.is_outcome_unknown
         return failure if repeat else _add_unknown_outcome_note(failure)
-
-
-def quote_segment(name: str) -> str:
-    """Return the name of a bucket or a file as one segment of a URL's path."""
-    try:
-        # Dots are escaped too, because a proxy may normalize `..`.
-        return quote(name, safe="").replace(".", "%2E")
-    except UnicodeEncodeError:
-        raise Failure(f"The name {name!r} is not valid UTF-8.", 2) from None
 
 
 def read_all(response: StreamedResponse) -> NodeAnswer:

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
-from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.client.known_members import CachedCluster, MemberCache
-from dynamo.common.local_addresses import is_local_address
-from dynamo.text.decoding import has_unexpanded_variable, unquote
-from dynamo.text.redaction import redact_url
-from dynamo.text.releases import OLDEST_RELEASE
+from ..common.local_addresses import is_local_address
+from ..text.decoding import has_unexpanded_variable, unquote
+from ..text.redaction import redact_url
+from ..text.releases import OLDEST_RELEASE
+from .failure import EXIT_USAGE, Failure
+from .known_members import CachedCluster, MemberCache
 
 DEFAULT_PORT = 8001
 DEFAULT_NODE = f"127.0.0.1:{DEFAULT_PORT}"

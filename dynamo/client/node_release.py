@@ -6,9 +6,9 @@ Only the response from which a command learns the members is checked, so this co
 from collections.abc import Mapping
 from typing import Any
 
-from dynamo.client.failure import Failure
-from dynamo.text.phrases import escape_control_chars
-from dynamo.text.releases import OLDEST_RELEASE, release_sort_key
+from ..text.phrases import escape_control_chars
+from ..text.releases import OLDEST_RELEASE, release_sort_key
+from .failure import Failure
 
 RELEASE_ADVICE = "If the node runs an older release than this program, upgrade it."
 

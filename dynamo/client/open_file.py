@@ -6,10 +6,10 @@ from contextlib import suppress
 from io import BufferedReader, RawIOBase
 from typing import Any
 
-from dynamo.client.download import Download, FileReplaced
-from dynamo.client.failure import Failure
-from dynamo.client.node_client import BLOCK_BYTES
-from dynamo.client.results import contention_error, parse_stat, specific_errors, stored_headers
+from .download import Download, FileReplaced
+from .failure import Failure
+from .node_client import BLOCK_BYTES
+from .results import contention_error, parse_stat, specific_errors, stored_headers
 
 
 class OpenFile(BufferedReader):

@@ -1,33 +1,36 @@
 """Cursor-based pagination, shared by the client and all subcommands."""
 
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Iterator
+from typing import Protocol
 
-from dynamo.client.node_client import NodeAnswer, NodeClient
+from ..api.route import Call
+from .calls import Answer
+from .node_client import NodeClient
 
 
-def paginate(
-    fetch: Callable[[dict[str, str]], NodeAnswer],
-    *,
-    parameter: str = "start_after",
-    field: str = "next",
-) -> Iterator[NodeAnswer]:
-    """Lazily yield responses until one has no cursor in `field`. Empty pages may have one.
+class _Page(Protocol):
+    @property
+    def next(self) -> str | None: ...
 
-    `fetch` must add its argument to the request: {} at first, and then `{parameter: cursor}`.
-    """
-    position: dict[str, str] = {}
+
+class _Slice(Protocol):
+    @property
+    def cursor(self) -> str | None: ...
+
+
+def paginate[R: _Page](client: NodeClient, call: Call[R]) -> Iterator[Answer[R]]:
+    """Lazily yield the pages of a listing. An empty page may be followed by others."""
     while True:
-        response = fetch(position)
-        yield response
-        if (cursor := response.json().get(field)) is None:
+        yield (answer := client.call(call))
+        if answer.value.next is None:
             return
-        position = {parameter: cursor}
+        call = call.with_query(start_after=answer.value.next)
 
 
-def list_entries(
-    client: NodeClient, url: str, field: str, **query: str
-) -> Iterator[dict[str, Any]]:
-    """Lazily yield the entries in `field` of each page of a listing."""
-    for response in paginate(lambda position: client.request("GET", url, query | position)):
-        yield from response.json()[field]
+def follow_cursor[R: _Slice](client: NodeClient, call: Call[R]) -> Iterator[Answer[R]]:
+    """Like `paginate`, for the routes whose position is named `cursor`."""
+    while True:
+        yield (answer := client.call(call))
+        if answer.value.cursor is None:
+            return
+        call = call.with_query(cursor=answer.value.cursor)

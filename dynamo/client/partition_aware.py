@@ -7,20 +7,19 @@ It therefore gets requests only after it has accepted the key and reported the s
 
 import re
 from math import inf
-from urllib.parse import quote, unquote_to_bytes, urlsplit
-
-import msgspec
-
-from dynamo.client.balanced_client import BalancedClient
-from dynamo.client.balanced_nodes import BalancedNodeList
-from dynamo.client.failure import Failure
-from dynamo.client.login import Login
-from dynamo.client.network_errors import ErrorAdvice, NetworkError
-from dynamo.client.node_client import PROBE_TIMEOUT_S, Timing, read_all
-from dynamo.client.node_list import is_loopback, node_url
-from dynamo.common.bounds import BoundedMap
+from urllib.parse import unquote, unquote_to_bytes, urlsplit
 
 from ..api.partitions import partition_of
+from ..api.ring import BucketRingJson, get_bucket_ring
+from ..common.bounds import BoundedMap
+from .balanced_client import BalancedClient
+from .balanced_nodes import BalancedNodeList
+from .calls import Answer, url_of
+from .failure import Failure
+from .login import Login
+from .network_errors import ErrorAdvice, NetworkError
+from .node_client import PROBE_TIMEOUT_S, Timing, read_all
+from .node_list import is_loopback, node_url
 
 REFRESH_S = 10.0
 """How long a bucket's ring, or the lack of one, is cached. The paper uses the same interval."""
@@ -37,25 +36,15 @@ packets thus takes 2 % of the client's time, however many nodes it hides."""
 
 BUCKETS_MAX = 1000
 
-_FILE_PATH = re.compile(r"(/v1/buckets/[^/]+)/(?:objects|uploads|parts|copy)/(.+)")
+_FILE_PATH = re.compile(r"/v1/buckets/([^/]+)/(?:objects|uploads|parts|copy)/(.+)")
 
 
-class BucketRing(msgspec.Struct):
-    """The response of `GET /v1/buckets/BUCKET/ring`, which documents the fields."""
-
-    cluster_id: str
-    bucket_id: str
-    n: int
-    addresses: list[str | None]
-    version: str
-    owners: list[list[int]] | None
-
-    def find_owners(self, key: bytes) -> list[str]:
-        """Return the addresses of the healthy owners of a key, in order of preference."""
-        if not self.owners:
-            return []
-        row = self.owners[partition_of(bytes.fromhex(self.bucket_id), key, len(self.owners))]
-        return [address for index in row[: self.n] if (address := self.addresses[index])]
+def _list_owners(ring: BucketRingJson, key: bytes) -> list[str]:
+    """Return the addresses of the healthy owners of a key, in order of preference."""
+    if not ring.owners:
+        return []
+    row = ring.owners[partition_of(bytes.fromhex(ring.bucket_id), key, len(ring.owners))]
+    return [address for index in row[: ring.n] if (address := ring.addresses[index])]
 
 
 class PartitionAwareClient(BalancedClient):
@@ -79,9 +68,9 @@ class PartitionAwareClient(BalancedClient):
             "https" if any(url.startswith("https:") for url in self._configured_urls) else "http"
         )
         self._is_local = any(map(is_loopback, hosts))
-        self._rings = BoundedMap[str, tuple[BucketRing | None, float]](BUCKETS_MAX)
-        """The ring and its expiry time, by the bucket's path. Its addresses are URLs."""
-        self._latest_ring: BucketRing | None = None
+        self._rings = BoundedMap[str, tuple[BucketRingJson | None, float]](BUCKETS_MAX)
+        """The ring and its expiry time, by the bucket's name. Its addresses are URLs."""
+        self._latest_ring: BucketRingJson | None = None
         """The last ring received. All rings of one version share its table of owners."""
         self._cluster_ids: dict[str, str] = {}
         """The cluster to which each verified address leads."""
@@ -95,32 +84,32 @@ class PartitionAwareClient(BalancedClient):
 
     def _find_owners(self, path: str) -> list[str]:
         match = _FILE_PATH.fullmatch(path)
-        if match is None or (ring := self._find_ring(match[1])) is None:
+        if match is None or (ring := self._find_ring(bucket := unquote(match[1]))) is None:
             return []
-        owners = ring.find_owners(unquote_to_bytes(match[2]))
-        return [url for url in owners if self._verify_address(url, match[1], ring.cluster_id)]
+        owners = _list_owners(ring, unquote_to_bytes(match[2]))
+        return [url for url in owners if self._verify_address(url, bucket, ring.cluster_id)]
 
-    def _find_ring(self, bucket_path: str) -> BucketRing | None:
+    def _find_ring(self, bucket: str) -> BucketRingJson | None:
         """Return a bucket's ring. While one thread refreshes it, the others use the old one."""
         now = self.timing.now()
         with self._lock:
-            ring, expires_at = self._rings.touch(bucket_path) or (None, -inf)
+            ring, expires_at = self._rings.touch(bucket) or (None, -inf)
             if now < expires_at:
                 return ring
             if now < expires_at + REFRESH_S:  # An older ring may list addresses of former members.
-                self._rings[bucket_path] = ring, now + REFRESH_S
-        ring = self._refresh_ring(bucket_path)
+                self._rings[bucket] = ring, now + REFRESH_S
+        ring = self._refresh_ring(bucket)
         with self._lock:
-            self._rings[bucket_path] = ring, self.timing.now() + REFRESH_S
+            self._rings[bucket] = ring, self.timing.now() + REFRESH_S
         return ring
 
-    def _refresh_ring(self, bucket_path: str) -> BucketRing | None:
+    def _refresh_ring(self, bucket: str) -> BucketRingJson | None:
         """Fetch a bucket's ring from a given address or, failing that, from a verified one."""
         cluster_ids = self._cluster_ids.copy()
         for url in sorted([*self._configured_urls, *cluster_ids], key=self.nodes.is_avoided)[
             :SOURCES_MAX
         ]:
-            ring = self._fetch_ring(url, bucket_path, PROBE_TIMEOUT_S)
+            ring = self._fetch_ring(url, bucket, PROBE_TIMEOUT_S)
             if ring is not None and (
                 url in self._configured_urls or ring.cluster_id == cluster_ids[url]
             ):
@@ -132,14 +121,14 @@ class PartitionAwareClient(BalancedClient):
                 return ring
         return None
 
-    def _verify_address(self, url: str, bucket_path: str, cluster_id: str) -> bool:
+    def _verify_address(self, url: str, bucket: str, cluster_id: str) -> bool:
         """Return True if an advertised address is known to lead to the cluster."""
         if url in self._configured_urls or self._cluster_ids.get(url) == cluster_id:
             return True
         started_at = self.timing.now()
         if started_at < self._verify_after or self.nodes.is_avoided(url):
             return False
-        ring = self._fetch_ring(url, bucket_path, VERIFY_TIMEOUT_S)
+        ring = self._fetch_ring(url, bucket, VERIFY_TIMEOUT_S)
         now = self.timing.now()
         if ring is None or ring.cluster_id != cluster_id:
             self.fail_over(url)
@@ -150,21 +139,20 @@ class PartitionAwareClient(BalancedClient):
         self.nodes.mark_healthy(url)
         return True
 
-    def _fetch_ring(self, url: str, bucket_path: str, timeout_s: float) -> BucketRing | None:
+    def _fetch_ring(self, url: str, bucket: str, timeout_s: float) -> BucketRingJson | None:
         """Request a ring once. Return None for any error."""
         latest_ring = self._latest_ring
-        target = f"{bucket_path}/ring" + (
-            f"?known={quote(latest_ring.version)}" if latest_ring else ""
-        )
+        call = get_bucket_ring(bucket, {"known": latest_ring.version} if latest_ring else {})
+        target = url_of(call)
         headers = self._auth_header(url, target)
         timeout_s = min(timeout_s, self._read_timeout_s)
         try:
             response = read_all(self._pools.send(url, "GET", target, headers, None, timeout_s))
-            ring = msgspec.json.decode(response.body, type=BucketRing)
+            ring = Answer(call, response).value
         except NetworkError:
             self.fail_over(url)
             return None
-        except Failure, msgspec.DecodeError, UnicodeDecodeError:
+        except Failure:
             return None
         self._responded_at[url] = self.timing.now()
         if latest_ring is not None and latest_ring.version == ring.version:

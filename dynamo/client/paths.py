@@ -1,14 +1,21 @@
 """BUCKET/KEY paths, and the listing of a folder."""
 
 from collections.abc import Iterator
-from typing import NamedTuple
-from urllib.parse import quote, urlencode
+from typing import Literal, NamedTuple
 
-from dynamo.client.node_client import NodeAnswer, NodeClient, quote_segment
-from dynamo.client.paging import paginate
-from dynamo.text.phrases import escape_control_chars
+from .. import api
+from ..api.fields import PartOptions, WriteQuery
+from ..api.files import FilePageJson, GetQuery, ListQuery
+from ..api.route import Call
+from ..text.phrases import escape_control_chars
+from .calls import Answer, NodeAnswer, decode_reply
+from .node_client import NodeClient
+from .paging import paginate
 
 PAGE_SIZE = 1000
+
+Quorum = int | Literal["quorum"] | None
+"""A number of replicas, a majority of them, or None for the bucket's setting."""
 
 
 class StoredPath(NamedTuple):
@@ -20,24 +27,6 @@ class StoredPath(NamedTuple):
 
     def __str__(self) -> str:
         return escape_control_chars(f"{self.bucket}/{self.key}")
-
-    @property
-    def bucket_url(self) -> str:
-        return f"/v1/buckets/{quote_segment(self.bucket)}"
-
-    @property
-    def url(self) -> str:
-        """The path of the file in URLs."""
-        return self.route_url("objects")
-
-    def url_with(self, **parameters: str | int | None) -> str:
-        return self.route_url("objects", **parameters)
-
-    def route_url(self, route: str, /, **parameters: str | int | None) -> str:
-        """Return the file's URL under a route such as "tags", with the parameters that are set."""
-        url = f"{self.bucket_url}/{route}/{quote_segment(self.key)}"
-        query = {name: value for name, value in parameters.items() if value is not None}
-        return f"{url}?{urlencode(query, quote_via=quote)}" if query else url
 
     def covers(self, other: StoredPath) -> bool:
         """Return True if `other` is this path, or lies in this folder."""
@@ -63,13 +52,30 @@ class StoredPath(NamedTuple):
 
 
 def list_pages(
-    client: NodeClient, path: StoredPath, *, recursive: bool, **parameters: str | int
-) -> Iterator[NodeAnswer]:
-    """Yield the pages of a folder's listing. `parameters` are added to the query."""
-    query: dict[str, str | int] = {"prefix": path.key, "limit": PAGE_SIZE}
+    client: NodeClient, path: StoredPath, options: ListQuery | None = None, *, recursive: bool
+) -> Iterator[Answer[FilePageJson]]:
+    """Yield the pages of a folder's listing."""
+    query: ListQuery = {"prefix": path.key, "limit": PAGE_SIZE}
     if not recursive:
         query["delimiter"] = "/"
-    url = f"{path.bucket_url}/objects"
-    return paginate(
-        lambda position: client.request("GET", url, {**query, **parameters, **position})
-    )
+    return paginate(client, api.files.list_objects(path.bucket, query | (options or {})))
+
+
+def read_file(file: StoredPath, version: str | None = None, r: Quorum = None) -> Call[bytes]:
+    """Return the call that reads a file, or one version of it."""
+    query: GetQuery = {} if version is None else {"version": version}
+    if r is not None:
+        query["r"] = r
+    return api.files.get_object(*file, query)
+
+
+def with_w[Q: WriteQuery | PartOptions](query: Q, w: Quorum) -> Q:
+    """Add a write quorum to a query, unless it is None."""
+    if w is not None:
+        query["w"] = w
+    return query
+
+
+def list_siblings(response: NodeAnswer) -> list[api.files.SiblingJson]:
+    """Return the siblings, newest first, in a response with one of `SIBLING_STATUSES`."""
+    return decode_reply(response.body, api.files.SiblingsJson).versions

@@ -10,9 +10,11 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from threading import Condition, Thread
 
-from dynamo.client.failure import Failure
-from dynamo.client.node_client import BLOCK_BYTES, BodyConsumed, BodyFactory, NodeAnswer
-from dynamo.client.upload_limits import MIB
+from ..api.files import StoredFileJson
+from .calls import Answer
+from .failure import Failure
+from .node_client import BLOCK_BYTES, BodyConsumed, BodyFactory
+from .upload_limits import MIB
 
 PIECE_INTERVAL_S = 0.5
 PIECE_BYTES = 2560
@@ -41,15 +43,15 @@ class PipeBody:
         self._size = 0
         self._is_complete = False
         self._is_closed = False
-        self._response = Future[NodeAnswer]()
+        self._response = Future[Answer[StoredFileJson]]()
 
     @property
     def is_repeatable(self) -> bool:
         return self._size <= REPEATABLE_BYTES
 
     def send(
-        self, blocks: Iterable[bytes], request: Callable[[BodyFactory], NodeAnswer]
-    ) -> NodeAnswer:
+        self, blocks: Iterable[bytes], request: Callable[[BodyFactory], Answer[StoredFileJson]]
+    ) -> Answer[StoredFileJson]:
         """Make `request` with `blocks` as its body. If they raise, it is broken off."""
         # If the program is interrupted, it does not wait for this thread.
         Thread(target=self._run_request, args=(request,), daemon=True).start()
@@ -83,7 +85,7 @@ class PipeBody:
             self._sent.clear()
             self._changed.notify_all()
 
-    def _run_request(self, request: Callable[[BodyFactory], NodeAnswer]) -> None:
+    def _run_request(self, request: Callable[[BodyFactory], Answer[StoredFileJson]]) -> None:
         try:
             with self._changed:
                 self._changed.wait_for(self._can_send_block)

@@ -7,9 +7,9 @@ from io import BytesIO, TextIOBase
 from socket import SocketIO
 from typing import Any, cast
 
-from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.client.node_client import BLOCK_BYTES
-from dynamo.client.upload_source import IterableReader, Readable
+from .failure import EXIT_USAGE, Failure
+from .node_client import BLOCK_BYTES
+from .upload_source import IterableReader, Readable
 
 
 class ExactLengthReader:

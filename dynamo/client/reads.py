@@ -2,12 +2,13 @@
 
 from contextlib import suppress
 
-from dynamo.client.download import Download, FileReplaced
-from dynamo.client.failure import EXIT_NOT_FOUND, Failure
-from dynamo.client.node_client import SIBLING_STATUSES, NodeAnswer, NodeClient
-from dynamo.client.node_release import RELEASE_ADVICE
-from dynamo.client.paths import StoredPath
-from dynamo.client.results import (
+from .calls import NodeAnswer, url_of
+from .download import Download, FileReplaced
+from .failure import EXIT_NOT_FOUND, Failure
+from .node_client import SIBLING_STATUSES, NodeClient
+from .node_release import RELEASE_ADVICE
+from .paths import Quorum, StoredPath, list_siblings, read_file
+from .results import (
     ERROR_CLASSES,
     FetchedFile,
     FileStat,
@@ -22,26 +23,23 @@ RACES_MAX = 100
 """How often a read or an update starts over because another client has changed the file."""
 
 
-def stat_file(
-    client: NodeClient, file: StoredPath, version: str | None, r: int | str | None
-) -> FileStat:
+def stat_file(client: NodeClient, file: StoredPath, version: str | None, r: Quorum) -> FileStat:
     sibling = version
     for _ in range(RACES_MAX):
-        head = _send_head(client, file.url_with(version=sibling, r=r))
+        head = _send_head(client, url_of(read_file(file, sibling, r)))
         if head is not None:
             return parse_stat(file.key, head.headers)
         # Only a GET has an error code or a list of siblings. This one transfers no content.
-        url = file.url_with(version=version, r=r)
-        response = client.request(
-            "GET", url, headers={"If-None-Match": "*"}, accept=SIBLING_STATUSES
+        response = client.call(
+            read_file(file, version, r), headers={"If-None-Match": "*"}, accept=SIBLING_STATUSES
         )
         has_siblings = response.status in SIBLING_STATUSES
-        sibling = response.json()["versions"][0]["id"] if has_siblings else version
+        sibling = list_siblings(response)[0].id if has_siblings else version
     raise contention_error(file)
 
 
 def fetch_file(
-    client: NodeClient, file: StoredPath, version: str | None, byte_range: str, r: int | str | None
+    client: NodeClient, file: StoredPath, version: str | None, byte_range: str, r: Quorum
 ) -> FetchedFile:
     if not (version or byte_range):
         return _read_siblings(client, file, r)
@@ -66,9 +64,9 @@ def _send_head(client: NodeClient, url: str) -> NodeAnswer | None:
     return response if response.status == 200 else None
 
 
-def _read_siblings(client: NodeClient, file: StoredPath, r: int | str | None) -> FetchedFile:
+def _read_siblings(client: NodeClient, file: StoredPath, r: Quorum) -> FetchedFile:
     """Return a file with all its siblings."""
-    response = _send_get(client, file.url_with(r=r))
+    response = _send_get(client, url_of(read_file(file, r=r)))
     context = response.headers.get("X-Dynamo-Context", "")
     if response.status == 404:
         failure = client.make_failure(response)

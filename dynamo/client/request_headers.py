@@ -3,7 +3,7 @@
 import re
 from collections.abc import Mapping
 
-from dynamo.client.failure import EXIT_USAGE, Failure
+from .failure import EXIT_USAGE, Failure
 
 META_PREFIX = "x-dynamo-meta-"
 

@@ -9,7 +9,7 @@ from http.client import HTTPMessage, HTTPResponse
 from io import BufferedReader
 from typing import Any, cast
 
-from dynamo.client.failure import Failure
+from .failure import Failure
 
 HEADERS_MAX = 100
 METADATA_BYTES_MAX = 64 * 1024

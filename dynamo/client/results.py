@@ -8,12 +8,12 @@ from datetime import datetime
 from email.message import Message
 from email.parser import HeaderParser
 from email.utils import parsedate_to_datetime
-from typing import Any
 
-from dynamo.client.failure import EXIT_TEMPFAIL, Failure
-from dynamo.client.paths import StoredPath
-from dynamo.client.request_headers import META_PREFIX
-from dynamo.text.cache_control import is_stored_cache_control
+from .. import api
+from ..text.cache_control import is_stored_cache_control
+from .failure import EXIT_TEMPFAIL, Failure
+from .paths import StoredPath
+from .request_headers import META_PREFIX
 
 _STORED_HEADER = re.compile(
     rf"content-(type|encoding|language|disposition)|cache-control|expires|{META_PREFIX}.*", re.I
@@ -188,27 +188,27 @@ def parse_stat(key: str, headers: Message) -> FileStat:
     )
 
 
-def parse_entry(entry: Mapping[str, Any]) -> FileInfo:
+def parse_entry(entry: api.files.ListedFileJson) -> FileInfo:
     """Return the file in an entry of a listing."""
-    modified = datetime.fromisoformat(entry["modified"])
-    return FileInfo(entry["key"], entry["size"], entry["etag"], modified, entry.get("versions", 1))
+    modified = datetime.fromisoformat(entry.modified)
+    return FileInfo(entry.key, entry.size, entry.etag, modified, entry.versions)
 
 
-def parse_version(entry: Mapping[str, Any]) -> FileVersion:
+def parse_version(entry: api.versions.ListedVersionJson) -> FileVersion:
     """Return the version in an entry of a listing."""
     return FileVersion(
-        key=entry["key"],
-        version=entry["id"],
-        size=entry["size"],
-        etag=entry["etag"],
-        modified=datetime.fromisoformat(entry["modified"]),
-        is_latest=entry["latest"],
-        is_delete_marker=entry["deleted"],
+        key=entry.key,
+        version=entry.id,
+        size=entry.size,
+        etag=entry.etag,
+        modified=datetime.fromisoformat(entry.modified),
+        is_latest=entry.latest,
+        is_delete_marker=entry.deleted,
     )
 
 
-def parse_put_result(receipt: Mapping[str, Any]) -> PutResult:
-    return PutResult(receipt["id"], receipt["etag"], receipt["size"])
+def parse_put_result(receipt: api.files.StoredFileJson) -> PutResult:
+    return PutResult(receipt.id, receipt.etag, receipt.size)
 
 
 def parse_sibling(headers: Message, data: bytes) -> FetchedSibling:

@@ -2,23 +2,23 @@
 
 from collections.abc import Iterator
 from contextlib import suppress
+from typing import Literal
 
-from dynamo.client.download import RESTARTS_MAX, Download, FileReplaced, overwritten_error
-from dynamo.client.failure import EXIT_DENIED, Failure
-from dynamo.client.keepalive import post_with_keepalive, with_idempotency_key
-from dynamo.client.multipart import UploadTarget
-from dynamo.client.node_client import NodeAnswer
-from dynamo.client.paths import StoredPath
-from dynamo.client.results import stored_headers
-from dynamo.client.upload import Uploader, verify_etag
-from dynamo.client.upload_source import ProgressCallback, StreamSource
+from .. import api
+from ..api.files import StoredFileJson
+from .calls import Answer
+from .download import RESTARTS_MAX, Download, FileReplaced, overwritten_error
+from .failure import EXIT_DENIED, Failure
+from .keepalive import post_with_keepalive, with_idempotency_key
+from .multipart import UploadTarget
+from .paths import StoredPath, read_file, with_w
+from .results import stored_headers
+from .upload import Uploader, verify_etag
+from .upload_source import ProgressCallback, StreamSource
 
 _RELAYED_CODES = ("", "too_large", "not_implemented", "concurrent_versions")
 """Errors of the server's copy that a GET and a PUT may avoid, or explain better. A proxy's error
 has no code."""
-
-_BODY_FIELDS = {"content-type": "content_type", "cache-control": "cache_control"}
-"""The headers of the target that replace those of the source."""
 
 
 class StoredCopy:
@@ -43,7 +43,7 @@ class StoredCopy:
         self.warnings: list[str] = []
         """What a copy of a file onto itself has not kept."""
 
-    def run(self, on_progress: ProgressCallback, *, tags: bool = False) -> NodeAnswer:
+    def run(self, on_progress: ProgressCallback, *, tags: bool = False) -> Answer[StoredFileJson]:
         """Copy the content, the stored headers and the metadata. Only the server copies `tags`."""
         try:
             return self._copy_on_server(on_progress, tags)
@@ -59,7 +59,7 @@ class StoredCopy:
             return self._relay_onto_itself(on_progress)
         return self._relay(self._target, on_progress)
 
-    def rewrite(self, on_progress: ProgressCallback) -> NodeAnswer:
+    def rewrite(self, on_progress: ProgressCallback) -> Answer[StoredFileJson]:
         """Copy a file onto itself with all attributes, or warn of those that it may lose."""
         try:
             return self._copy_on_server(on_progress, "keep")
@@ -68,21 +68,25 @@ class StoredCopy:
                 raise
         return self._relay_onto_itself(on_progress)
 
-    def _copy_on_server(self, on_progress: ProgressCallback, tags: bool | str) -> NodeAnswer:
+    def _copy_on_server(
+        self, on_progress: ProgressCallback, tags: bool | Literal["keep"]
+    ) -> Answer[StoredFileJson]:
         is_conditional = bool(self._target.select_headers(for_completion=True))
         if self._source == self._target.path and not is_conditional:
             self._add_context()
-        body: dict[str, object] = {**self._source._asdict(), "tags": tags}
-        if self._version:
-            body["version"] = self._version
         headers = dict(self._headers)
-        body |= {
-            field: headers.pop(name) for name, field in _BODY_FIELDS.items() if name in headers
-        }
-        response = post_with_keepalive(self._client, self._target.url("copy"), body, headers)
-        result = response.json()
-        on_progress(result["size"])
-        self.warnings += result.get("warnings", [])
+        source = api.copies.CopySourceJson(
+            *self._source,
+            version=self._version,
+            tags=tags,
+            content_type=headers.pop("content-type", None),
+            cache_control=headers.pop("cache-control", None),
+        )
+        options = with_w(api.copies.CopyQuery(), self._target.query.get("w"))
+        copy = api.copies.copy_file(*self._target.path, options, source)
+        response = post_with_keepalive(self._client, copy, headers)
+        on_progress(response.value.size)
+        self.warnings += response.value.warnings or []
         return response
 
     def _can_relay_unanswered(self, failure: Failure) -> bool:
@@ -96,34 +100,36 @@ class StoredCopy:
         return is_unanswered and failure.is_outcome_unknown
 
     def _add_context(self) -> None:
-        url = self._source.url_with(version=self._version)
-        response = self._client.request("GET", url, headers={"If-None-Match": "*"})
+        read = read_file(self._source, self._version)
+        response = self._client.call(read, headers={"If-None-Match": "*"})
         if context := response.headers["X-Dynamo-Context"]:
             self._headers["X-Dynamo-Context"] = context
 
     def _may_have_tags(self) -> bool:
         if self._version:
             return True
-        return bool(self._client.request("GET", self._source.route_url("tags")).json()["tags"])
+        return bool(self._client.call(api.files.get_tags(*self._source)).value.tags)
 
     def _download(self) -> Download:
         return Download(self._client, self._source, self._version, self._version_option)
 
-    def _relay_onto_itself(self, on_progress: ProgressCallback) -> NodeAnswer:
-        target = self._target._replace(query={**self._target.query, "keep_attributes": "true"})
+    def _relay_onto_itself(self, on_progress: ProgressCallback) -> Answer[StoredFileJson]:
+        target = self._target._replace(query={**self._target.query, "keep_attributes": True})
         self.warnings.append(
             "The node could not make this copy, so the content was uploaded again. That drops an "
             "ACL, and does not bring back the tags or encryption of an old version."
         )
         return self._relay(target, on_progress)
 
-    def _relay(self, target: UploadTarget, on_progress: ProgressCallback) -> NodeAnswer:
+    def _relay(self, target: UploadTarget, on_progress: ProgressCallback) -> Answer[StoredFileJson]:
         for _ in range(RESTARTS_MAX):
             with suppress(FileReplaced):
                 return self._relay_once(target, on_progress)
         raise overwritten_error()
 
-    def _relay_once(self, target: UploadTarget, on_progress: ProgressCallback) -> NodeAnswer:
+    def _relay_once(
+        self, target: UploadTarget, on_progress: ProgressCallback
+    ) -> Answer[StoredFileJson]:
         file = self._download()
         target = target._replace(headers=stored_headers(file.headers) | self._headers)
         unread_downloads = [file]
@@ -138,7 +144,7 @@ class StoredCopy:
         if not uploader.needs_parts(file.size) and (
             response := uploader.put_whole(target, read_blocks, file.size, on_progress)
         ):
-            verify_etag(response.json()["etag"], file.etag.strip('"'))
+            verify_etag(response.value.etag, file.etag.strip('"'))
             return response
         source = StreamSource(read_blocks())
         return uploader.upload_parts(source, target, on_progress, file.size, str(self._source))

@@ -1,9 +1,11 @@
 """Moves one file. The node deletes the source, because it knows what it has copied."""
 
-from dynamo.client.failure import Failure
-from dynamo.client.keepalive import post_with_keepalive
-from dynamo.client.node_client import NodeAnswer, NodeClient
-from dynamo.client.paths import StoredPath
+from .. import api
+from .calls import Answer
+from .failure import Failure
+from .keepalive import post_with_keepalive
+from .node_client import NodeClient
+from .paths import StoredPath
 
 
 def send_move(
@@ -13,18 +15,14 @@ def send_move(
     *,
     overwrite: bool,
     resume: bool = False,
-) -> NodeAnswer:
+) -> Answer[api.copies.MovedFile]:
     """Return the node's response, which `require_source_deleted` must then check."""
-    body: dict[str, object] = source._asdict()
-    if not overwrite:
-        body["overwrite"] = False
-    if resume:
-        body["resume"] = True
-    return post_with_keepalive(client, target.route_url("move"), body, {})
+    body = api.copies.MoveSource(*source, overwrite=overwrite, resume=resume)
+    return post_with_keepalive(client, api.copies.move_file(*target, {}, body), {})
 
 
-def require_source_deleted(response: NodeAnswer, target: StoredPath) -> None:
-    if not response.json()["source_deleted"]:
+def require_source_deleted(response: Answer[api.copies.MovedFile], target: StoredPath) -> None:
+    if not response.value.source_deleted:
         raise Failure(
             f"The file was written during the move, so it stays. {target} has its earlier content.",
             code="source_changed",

@@ -14,10 +14,10 @@ from urllib3.connection import HTTPConnection, HTTPSConnection
 from urllib3.exceptions import HTTPError
 from urllib3.util import wait_for_read
 
-from dynamo.client.login import Login
-from dynamo.client.network_errors import HOST_NAME_ERRORS, NetworkError
-from dynamo.client.queue_wait import RequestTimeoutExtender
-from dynamo.client.response_headers import FilteredResponse
+from .login import Login
+from .network_errors import HOST_NAME_ERRORS, NetworkError
+from .queue_wait import RequestTimeoutExtender
+from .response_headers import FilteredResponse
 
 CONNECT_TIMEOUT_S = 2.0
 IDLE_CONNECTIONS_MAX = 128

@@ -17,18 +17,21 @@ from typing import Any
 
 from blake3 import blake3
 
-from dynamo.client.failure import Failure
-from dynamo.client.multipart import MultipartUpload, UploadTarget, create_upload
-from dynamo.client.node_client import BodyConsumed, BodyFactory, NodeAnswer, NodeClient
-from dynamo.client.pipe_body import PipeBody
-from dynamo.client.upload_limits import (
+from .. import api
+from ..api.files import StoredFileJson
+from .calls import Answer, decode_reply
+from .failure import Failure
+from .multipart import MultipartUpload, UploadTarget, create_upload
+from .node_client import BodyConsumed, BodyFactory, NodeClient
+from .pipe_body import PipeBody
+from .upload_limits import (
     MIB,
     PART_BYTES,
     UploadLimits,
     check_part_size,
     fetch_limits,
 )
-from dynamo.client.upload_source import (
+from .upload_source import (
     FileSource,
     ProgressCallback,
     Readable,
@@ -85,7 +88,7 @@ class Uploader:
 
     def upload_file(
         self, file: Any, target: UploadTarget, on_progress: ProgressCallback, name: str = ""
-    ) -> NodeAnswer:
+    ) -> Answer[StoredFileJson]:
         """Upload the rest of an open file. A later attempt finds its parts by `name`."""
         if not (hasattr(file, "seekable") and file.seekable()):
             return self.upload_stream(file, target, on_progress)
@@ -102,7 +105,7 @@ class Uploader:
 
     def upload_stream(
         self, file: Readable, target: UploadTarget, on_progress: ProgressCallback
-    ) -> NodeAnswer:
+    ) -> Answer[StoredFileJson]:
         """Upload content of unknown length, reading it once."""
         source = StreamSource(read_blocks(file))
         buffer_bytes = self._small_bytes
@@ -138,13 +141,13 @@ class Uploader:
         on_progress: ProgressCallback,
         *,
         sha256: str = "",
-    ) -> NodeAnswer | None:
+    ) -> Answer[StoredFileJson] | None:
         """Send a single PUT. Return None if the file turns out to need parts."""
         headers = {**target.headers, "Content-Length": str(size)}
         if sha256:
             headers["X-Dynamo-SHA256"] = sha256
         try:
-            return self._put(target.url(), lambda: report_progress(blocks(), on_progress), headers)
+            return self._put(target, lambda: report_progress(blocks(), on_progress), headers)
         except Failure as failure:
             if failure.code != "too_large" or size <= self._limits.max_request_bytes:
                 raise
@@ -158,7 +161,7 @@ class Uploader:
         on_progress: ProgressCallback,
         size: int | None,
         name: str,
-    ) -> NodeAnswer:
+    ) -> Answer[StoredFileJson]:
         """Upload in parts. `size` is None if it is unknown, and `name` identifies the source."""
         # The same key returns the same upload, so resuming needs no local state.
         part_bytes = self._part_bytes or PART_BYTES
@@ -183,9 +186,11 @@ class Uploader:
                     self._observer.parts_unavailable()
             return self._known_limits
 
-    def _put(self, url: str, blocks: BodyFactory, headers: dict[str, str]) -> NodeAnswer:
+    def _put(
+        self, target: UploadTarget, blocks: BodyFactory, headers: dict[str, str]
+    ) -> Answer[StoredFileJson]:
         try:
-            return self.client.request("PUT", url, blocks=blocks, headers=headers)
+            return self.client.call(target.put, blocks=blocks, headers=headers)
         except Failure as failure:
             if failure.code == "digest_mismatch":
                 raise file_changed_error() from None
@@ -193,7 +198,7 @@ class Uploader:
 
     def _put_unbuffered(
         self, source: StreamSource, target: UploadTarget, on_progress: ProgressCallback
-    ) -> NodeAnswer:
+    ) -> Answer[StoredFileJson]:
         """Send a stream as one PUT. If it is too long, the node keeps that as the first part."""
         limits = self._limits
         digest = blake3()
@@ -205,26 +210,26 @@ class Uploader:
             yield from source.peek(1)  # This tells the node that more follows.
 
         response = self._put_pipe(target, read_once())
-        result = response.json()
         if response.status != 202:
-            verify_etag(result["etag"], digest.hexdigest())
+            verify_etag(response.value.etag, digest.hexdigest())
             return response
+        result = decode_reply(response.body, api.uploads.ContinuedStream)
         with (
             self._parts_lock,
-            self._open_upload(target, result["upload"], on_progress, resumes=False) as upload,
+            self._open_upload(target, result.upload, on_progress, resumes=False) as upload,
         ):
-            verify_etag(result["part"]["etag"], digest.hexdigest())
-            upload.adopt_first_part(result["part"])
+            verify_etag(result.part.etag, digest.hexdigest())
+            upload.adopt_first_part(result.part)
             return self._send_parts(upload, source, None)
 
-    def _put_pipe(self, target: UploadTarget, blocks: Iterable[bytes]) -> NodeAnswer:
+    def _put_pipe(self, target: UploadTarget, blocks: Iterable[bytes]) -> Answer[StoredFileJson]:
         limits = self._limits
         headers = dict(target.headers)
         if limits.can_use_parts:
             headers["Prefer"] = "multipart"
         body = PipeBody()
         try:
-            return body.send(blocks, partial(self._put, target.url(), headers=headers))
+            return body.send(blocks, partial(self._put, target, headers=headers))
         except Failure as failure:
             is_interrupted = isinstance(failure, BodyConsumed) or failure.is_temporary
             is_lost = is_interrupted and not body.is_repeatable
@@ -265,7 +270,7 @@ class Uploader:
 
     def _send_parts(
         self, upload: MultipartUpload, source: StreamSource, size: int | None
-    ) -> NodeAnswer:
+    ) -> Answer[StoredFileJson]:
         limits = self._limits
         preferred_bytes = self._part_bytes or PART_BYTES
         while source.peek(1):

@@ -3,9 +3,10 @@
 from math import ceil
 from typing import NamedTuple
 
-from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.client.node_client import NodeClient
-from dynamo.text.phrases import render_size
+from .. import api
+from ..text.phrases import render_size
+from .failure import EXIT_USAGE, Failure
+from .node_client import NodeClient
 
 MIB = 1024 * 1024
 PART_BYTES_MIN = 5 * MIB
@@ -69,8 +70,12 @@ class UploadLimits(NamedTuple):
 
 
 def fetch_limits(client: NodeClient) -> UploadLimits:
-    limits = client.get_json_or_none("/v1/limits", (401, 403)) or {}
-    return UploadLimits(**{name: limits[name] for name in UploadLimits._fields if name in limits})
+    limits = client.fetch_or_none(api.uploads.get_limits(), (401, 403))
+    if limits is None:
+        return UploadLimits()
+    return UploadLimits(
+        limits.max_request_bytes, limits.max_file_bytes, limits.min_part_bytes, limits.max_parts
+    )
 
 
 def check_part_size(part_bytes: int | None) -> None:

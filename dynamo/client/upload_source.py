@@ -5,8 +5,8 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Protocol
 
-from dynamo.client.failure import Failure
-from dynamo.client.node_client import BLOCK_BYTES
+from .failure import Failure
+from .node_client import BLOCK_BYTES
 
 ProgressCallback = Callable[[int], object]
 """A progress callback that takes the bytes copied so far. A retry lowers the count."""

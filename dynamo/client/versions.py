@@ -1,35 +1,42 @@
 """Lists the versions under a prefix, and erases one."""
 
 from collections.abc import Iterator
-from typing import Any
 
-from dynamo.client.node_client import SIBLING_STATUSES, NodeClient
-from dynamo.client.paging import list_entries
-from dynamo.client.paths import StoredPath
+import msgspec
+
+from .. import api
+from .calls import url_of
+from .node_client import SIBLING_STATUSES, NodeClient
+from .paging import paginate
+from .paths import StoredPath, list_siblings, read_file
 
 
-def list_versions(client: NodeClient, prefix: StoredPath) -> Iterator[dict[str, Any]]:
+def list_versions(
+    client: NodeClient, prefix: StoredPath
+) -> Iterator[api.versions.ListedVersionJson]:
     """Yield the versions and delete markers under a prefix, by key and then newest first."""
-    url = f"{prefix.bucket_url}/versions"
-    yield from list_entries(client, url, "versions", prefix=prefix.key)
+    call = api.versions.list_all_versions(prefix.bucket, {"prefix": prefix.key})
+    for page in paginate(client, call):
+        yield from page.value.versions
 
 
-def list_file_versions(client: NodeClient, file: StoredPath) -> Iterator[dict[str, Any]]:
+def list_file_versions(
+    client: NodeClient, file: StoredPath
+) -> Iterator[api.versions.ListedVersionJson]:
     """Yield the versions and delete markers of one file, newest first."""
-    for entry in list_entries(client, file.route_url("versions"), "versions"):
-        yield {"key": file.key, **entry}
+    for page in paginate(client, api.versions.list_versions(*file, {})):
+        for version in page.value.versions:
+            yield api.versions.ListedVersionJson(key=file.key, **msgspec.structs.asdict(version))
 
 
 def list_sibling_ids(client: NodeClient, file: StoredPath) -> list[str]:
     """Return the ids of a file's siblings, of which there may be only one."""
-    response = client.request(
-        "GET", file.url, headers={"If-None-Match": "*"}, accept=(400, 404, *SIBLING_STATUSES)
-    )
+    accept = (400, 404, *SIBLING_STATUSES)
+    response = client.call(read_file(file), headers={"If-None-Match": "*"}, accept=accept)
     if response.status in SIBLING_STATUSES:
-        return [sibling["id"] for sibling in response.json()["versions"]]
-    only_id = client.request("HEAD", file.url, accept=(400, 404, *SIBLING_STATUSES)).headers[
-        "X-Dynamo-Version"
-    ]
+        return [sibling.id for sibling in list_siblings(response)]
+    head = client.request("HEAD", url_of(read_file(file)), accept=accept)
+    only_id = head.headers["X-Dynamo-Version"]
     return [only_id] if only_id else []
 
 
@@ -46,10 +53,9 @@ def delete_version(
     only_if_old: bool = False,
 ) -> None:
     """Erase a version. With `only_if_old`, the node refuses unless the file has a newer one."""
-    url = file.route_url(
-        "versions",
-        version=version,
-        bypass_governance="true" if bypass_governance else None,
-        only_if_old="true" if only_if_old else None,
-    )
-    client.request("DELETE", url)
+    query: api.versions.VersionDeleteQuery = {"version": version}
+    if bypass_governance:
+        query["bypass_governance"] = True
+    if only_if_old:
+        query["only_if_old"] = True
+    client.call(api.versions.delete_version(*file, query))

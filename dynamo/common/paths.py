@@ -12,7 +12,7 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 
-from dynamo.common.atomic_file import AnyPath
+from .atomic_file import AnyPath
 
 ABSENT_ERRORS = (FileNotFoundError, NotADirectoryError)
 """The errors that prove that nothing is at a path."""

@@ -5,7 +5,7 @@ Unlike `functools.lru_cache`, it bounds the total input length rather than the n
 
 from collections.abc import Callable
 
-from dynamo.common.bounds import BoundedMap
+from ..common.bounds import BoundedMap
 
 CHARS_MAX = 4_000_000
 """The total input length per cache. The parsed results may need ten times as much memory."""

@@ -2,7 +2,7 @@
 
 import re
 
-from dynamo.text.decoding import has_unexpanded_variable, unquote
+from .decoding import has_unexpanded_variable, unquote
 
 GENERATED_ID = "DK[A-Z2-7]{20}"
 _MISTAKES = (

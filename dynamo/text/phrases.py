@@ -4,7 +4,7 @@ The `format_…` functions are for a node's messages. The more compact `render_�
 output, which may include untrusted names.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
 
 NAMES_MAX = 5
@@ -17,12 +17,6 @@ _TIMES = ((86400, "days", "days"), (3600, "h", "hours"), (60, "min", "min"))
 """(seconds, short name, long name) of each time unit, used for durations of at least two units."""
 
 _SIZES = ((1e15, "PB"), (1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB"))
-
-_AUTHORS = {
-    "nobody": "a client without a key",
-    "lifecycle": "a lifecycle rule",
-    "mirror": "a mirror",
-}
 
 
 def format_seconds(seconds: float) -> str:
@@ -124,17 +118,6 @@ def iso_to_epoch_seconds(iso: str | None) -> float | None:
         return datetime.fromisoformat(iso).timestamp() if iso else None
     except ValueError, TypeError:
         return None
-
-
-def format_author(author: Mapping[str, str] | None) -> str:
-    """Format the `author` object of a version, such as "app (DKX4…)"."""
-    if author is None:
-        return MISSING
-    kind = author["kind"]
-    key = format_access_key(author["key"], author["name"])
-    if kind == "key":
-        return key
-    return f"{_AUTHORS.get(kind, kind)}, with {key}" if key else _AUTHORS.get(kind, kind)
 
 
 def format_access_key(key_id: str, name: str) -> str:

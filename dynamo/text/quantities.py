@@ -8,7 +8,7 @@ import re
 from collections.abc import Mapping
 from fractions import Fraction
 
-from dynamo.text.decoding import BOM, has_unexpanded_variable, unquote
+from .decoding import BOM, has_unexpanded_variable, unquote
 
 CHARS_MAX = 100
 """The maximum input length, which bounds parsing time."""

@@ -2,8 +2,8 @@
 
 import re
 
-from dynamo.text.credentials import GENERATED_ID
-from dynamo.text.keys import SECRET_BYTES_MIN
+from .credentials import GENERATED_ID
+from .keys import SECRET_BYTES_MIN
 
 HIDDEN = "(hidden)"
 

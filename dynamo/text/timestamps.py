@@ -5,7 +5,7 @@ from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from functools import lru_cache
 
-from dynamo.text.quantities import CHARS_MAX, DAY_S, AmbiguousNumber, NoQuantity, read_duration
+from .quantities import CHARS_MAX, DAY_S, AmbiguousNumber, NoQuantity, read_duration
 
 YEARS_MAX = 1000
 TIMESTAMP_MAX_MS = 253_402_300_799_999

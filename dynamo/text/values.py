@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec import Meta, inspect
 
-from dynamo.text import quantities
+from . import quantities
 
 SIZE = Meta(extra={"unit": "bytes"})
 RATE = Meta(extra={"unit": "bytes per second"})

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from xml.etree import ElementTree
 from xml.parsers import expat
 
-from dynamo.text.decoding import decode_text
+from .decoding import decode_text
 
 
 def parse_xml_tree(data: bytes) -> ElementTree.Element:

@@ -8,8 +8,8 @@ from urllib3 import HTTPResponse
 
 from dynamo.client import Client, Failure, NotFound
 from dynamo.client.balanced_nodes import AVOID_S, RECHECK_S
+from dynamo.client.calls import quote_segment
 from dynamo.client.network_errors import NetworkError
-from dynamo.client.node_client import quote_segment
 from dynamo.client.partition_aware import REFRESH_S, VERIFY_PAUSE_FACTOR, VERIFY_TIMEOUT_S
 from dynamo.client.transport import ConnectionPools, StreamedResponse
 from tests.cli.conftest import _own_environment

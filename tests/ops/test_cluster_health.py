@@ -8,13 +8,13 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet.defer import Deferred
 
+from dynamo.api.problem_reports import merge_reports
 from dynamo.client.network_errors import NetworkError
 from dynamo.errors import StorageFault
 from dynamo.features.erasure_coding.rules.problems import fragments_orphaned
 from dynamo.kernel.peers.peer_link import PeerLink
 from dynamo.ops.health.messages import HealthRead
 from dynamo.ops.problems.rules.snapshot import Problem
-from dynamo.text.problem_reports import merge_reports
 from sim.clients.http_client import request_bytes
 from tests.support.commanded_cluster import CommandedCluster
 from tests.support.operated_fleet import OperatedFleet

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from dynamo.client.node_client import quote_segment
+from dynamo.client.calls import quote_segment
 from dynamo.http.response_channel import ResponseChannel
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from tests.features.access.policies import allow, deny, document

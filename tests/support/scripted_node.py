@@ -22,7 +22,8 @@ from click.testing import CliRunner, Result
 from dynamo import __version__
 from dynamo.cli.root import root
 from dynamo.cli.support.session import Session
-from dynamo.client.node_client import Timing, quote_segment
+from dynamo.client.calls import quote_segment
+from dynamo.client.node_client import Timing
 from tests.support.cluster import API_PORT
 from tests.support.s3 import S3Cluster
 

@@ -3,13 +3,13 @@
 import re
 import socket
 import ssl
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
 from urllib.parse import urlsplit
 
 from cryptography import x509
 
+from dynamo.api.cluster import MemberJson
 from dynamo.cli.balancers.upstreams import Upstream, Upstreams
 from dynamo.client.node_list import display_url, is_loopback, node_url
 
@@ -20,7 +20,7 @@ HANDSHAKE_TIMEOUT_S = 3.0
 HANDSHAKES_MAX = 32
 
 
-def find_upstreams(members: Iterable[Mapping[str, Any]], *, is_https: bool) -> Upstreams:
+def find_upstreams(members: Iterable[MemberJson], *, is_https: bool) -> Upstreams:
     """Return the upstreams for the members in `GET /v1/cluster`, including those that are down.
 
     `is_https` is True if that request used TLS. This does not settle what the balancer needs: a
@@ -59,16 +59,16 @@ def _resolve_name(name: str) -> str:
     return f"[{address[0]}]" if family == socket.AF_INET6 else str(address[0])
 
 
-def _list_nodes(members: Iterable[Mapping[str, Any]]) -> list[Upstream]:
+def _list_nodes(members: Iterable[MemberJson]) -> list[Upstream]:
     nodes: dict[str, Upstream] = {}
-    for member in sorted(members, key=lambda member: member["name"]):
-        if not member["api"]:
+    for member in sorted(members, key=lambda member: member.name):
+        if not member.api:
             continue
-        name = re.sub(r"[^A-Za-z0-9._-]", "_", member["name"])
+        name = re.sub(r"[^A-Za-z0-9._-]", "_", member.name)
         while name in nodes:
             name += "_"
-        s3 = display_url(node_url(member["s3"])) if member.get("s3") else ""
-        nodes[name] = Upstream(name, display_url(node_url(member["api"])), s3)
+        s3 = display_url(node_url(member.s3)) if member.s3 else ""
+        nodes[name] = Upstream(name, display_url(node_url(member.api)), s3)
     return list(nodes.values())
 
 

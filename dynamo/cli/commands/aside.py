@@ -7,22 +7,25 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from itertools import groupby, islice
-from operator import itemgetter
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any
-from urllib.parse import urlencode
 
 import click
 from blake3 import blake3
+from msgspec.structs import asdict
 
+from dynamo import api
+from dynamo.api.aside import AsideEntry, AsidePageJson, AsideTargetJson
 from dynamo.cli.support.command_aliases import AliasGroup
 from dynamo.cli.support.completion import complete_member
 from dynamo.cli.support.local_target import DownloadDirectory, DownloadSink
 from dynamo.cli.support.roster import find_processes
 from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
-from dynamo.cli.support.terminal import ProgressBar
+from dynamo.cli.support.terminal import ProgressBar, print_message
+from dynamo.client.calls import url_of
 from dynamo.client.failure import EXIT_DENIED, EXIT_USAGE, Failure
-from dynamo.client.node_client import BLOCK_BYTES, NodeAnswer, NodeClient, read_all
-from dynamo.client.paging import paginate
+from dynamo.client.node_client import BLOCK_BYTES, NodeClient, read_all
+from dynamo.client.paging import follow_cursor
 from dynamo.common.paths import exists, has_entries
 from dynamo.text.phrases import escape_control_chars, format_count, render_size
 from dynamo.text.timestamps import timestamp
@@ -30,7 +33,6 @@ from dynamo.text.timestamps import timestamp
 if TYPE_CHECKING:
     from dynamo.client.transport import StreamedResponse
 
-Json = dict[str, Any]
 
 INDEX = "index.jsonl"
 RESTORE_BATCH = 32
@@ -40,6 +42,13 @@ _node_argument = click.argument("name", metavar="NODE", shell_complete=complete_
 _prefix_option = click.option(
     "--prefix", default="", metavar="BUCKET/KEY", help="Only the files whose names begin with this."
 )
+
+
+class _File(AsideEntry, frozen=True, kw_only=True):
+    member: str
+
+    document: dict[str, Any]
+    """The entry as the node has sent it, with the member."""
 
 
 @click.group(cls=AliasGroup)
@@ -63,13 +72,12 @@ def list_set_aside(session: Session, name: str, prefix: str) -> None:
     for file in node.list_files(prefix):
         count += 1
         if session.as_json:
-            click.echo(json.dumps(file, ensure_ascii=False))
+            click.echo(json.dumps(file.document, ensure_ascii=False))
         else:
             line = (
-                f"{timestamp(file['modified_ms'])}  {render_size(file['size']):>9}  "
-                f"{_format_label(file)}"
+                f"{timestamp(file.modified_ms)}  {render_size(file.size):>9}  {_format_label(file)}"
             )
-            click.echo(escape_control_chars(f"{line}  {file['fault']}".rstrip()))
+            click.echo(escape_control_chars(f"{line}  {file.fault}".rstrip()))
     click.echo(f"Listed {format_count(count, 'set-aside file')}.", err=True)
     node.require_complete()
 
@@ -91,7 +99,7 @@ def restore(session: Session, name: str, prefix: str, yes: bool) -> None:
     The exit status is 0 only if all files were restored or skipped.
     """
     node = _SetAsideFileLister(session, name)
-    if buckets := {file["bucket"] for file in node.list_files(prefix) if file["is_purged"]}:
+    if buckets := {file.bucket for file in node.list_files(prefix) if file.is_purged}:
         lines = [
             "Files of deleted buckets go into the current bucket of the same name. They get its "
             "permissions, and replace older files of the same name.",
@@ -100,14 +108,14 @@ def restore(session: Session, name: str, prefix: str, yes: bool) -> None:
         confirm("\n".join(lines) + " Continue?", yes)
     counts = Counter(restored=0, superseded=0, failed=0)
     with ProgressBar(session.timing) as bar:
-        for member, files in groupby(node.list_files(prefix), itemgetter("member")):
+        for member, files in groupby(node.list_files(prefix), attrgetter("member")):
             with node.record_outage(member):
                 for state in _restore_files(session, node.client, member, files):
                     counts[state] += 1
                     bar.show(f"Restored {format_count(counts['restored'], 'file')}.")
     for member, page in node.fetch_first_pages().items():
-        if not page["files"]:  # Only the chunks of restored files are left.
-            node.discard(member, page["stamp"])
+        if not page.files:  # Only the chunks of restored files are left.
+            node.discard(member, page)
     if session.as_json:
         click.echo(json.dumps(counts))
     click.echo(f"Restored {format_count(counts['restored'], 'file')}.", err=True)
@@ -144,10 +152,10 @@ def export(session: Session, name: str, folder: str, prefix: str) -> None:
         index = index_scope.enter_context(target.open_file(INDEX))
         try:
             for file in node.list_files(prefix):
-                _export_file(node.client, target, file)
-                index.write(json.dumps(file, ensure_ascii=False).encode() + b"\n")
-                saved_count += not file["fault"]
-                failed_count += bool(file["fault"])
+                is_saved = _export_file(node.client, target, file)
+                index.write(json.dumps(file.document, ensure_ascii=False).encode() + b"\n")
+                saved_count += is_saved
+                failed_count += not is_saved
                 bar.show(f"Exported {format_count(saved_count, 'file')}.")
         finally:
             index_scope.close()  # Even an incomplete index is kept.
@@ -170,14 +178,14 @@ def discard(session: Session, name: str, yes: bool) -> None:
     """Permanently delete all set-aside files of a node."""
     node = _SetAsideFileLister(session, name)
     pages = node.fetch_first_pages()
-    count = format_count(sum(page["count"] for page in pages.values()), "set-aside file")
+    count = format_count(sum(page.count for page in pages.values()), "set-aside file")
     if pages:
-        total = render_size(sum(page["size"] for page in pages.values()))
+        total = render_size(sum(page.size for page in pages.values()))
         warning = f"This deletes {count} ({total}) of {escape_control_chars(name)} for good."
         advice = "They may be the last copies, which `dynamo aside restore` puts back."
         confirm(f"{warning} {advice} Continue?", yes)
     for member, page in pages.items():
-        node.discard(member, page["stamp"])
+        node.discard(member, page)
     click.echo(f"Discarded {count}.", err=True)
     node.require_complete()
 
@@ -187,49 +195,49 @@ class _SetAsideFileLister:
 
     def __init__(self, session: Session, name: str) -> None:
         self.client = session.client()
-        self.members = find_processes(self.client.fetch_cluster().json(), name)
+        self.members = find_processes(self.client.fetch_cluster().value, name)
         self._outages: dict[str, str] = {}
-        self._targets: Json = {}
+        self._targets: dict[str, AsideTargetJson] = {}
 
-    def fetch_page(self, member: str, position: dict[str, str]) -> NodeAnswer:
-        return self.client.request("GET", "/v1/aside", {"member": member, **position})
-
-    def fetch_first_pages(self) -> dict[str, Json]:
+    def fetch_first_pages(self) -> dict[str, AsidePageJson]:
         """Return the first page of each member that has anything set aside."""
         pages = {}
         for member in self.members:
             with self.record_outage(member):
-                if (page := self.fetch_page(member, {}).json())["stamp"] is not None:
+                page = self.client.call(api.aside.list_set_aside({"member": member})).value
+                if page.stamp is not None:
                     pages[member] = page
         return pages
 
-    def discard(self, member: str, stamp: str) -> None:
-        body = {"member": member, "stamp": stamp}
-        while not self.client.request("POST", "/v1/aside/discard", body=body).json()["done"]:
+    def discard(self, member: str, page: AsidePageJson) -> None:
+        body = api.aside.DiscardJson(page.stamp or "", member)
+        while not self.client.call(api.aside.discard_set_aside(body)).value.done:
             pass
 
-    def list_files(self, prefix: str) -> Iterator[Json]:
+    def list_files(self, prefix: str) -> Iterator[_File]:
         for member in self.members:
             with self.record_outage(member):
-                fetch = partial(self.fetch_page, member)
-                for page in paginate(fetch, parameter="cursor", field="cursor"):
-                    listing = page.json()
-                    self._targets |= listing["targets"]
-                    for file in listing["files"]:
-                        if f"{file['bucket']}/{file['key']}".startswith(prefix):
-                            yield {"member": member, **file}
+                for page in follow_cursor(
+                    self.client, api.aside.list_set_aside({"member": member})
+                ):
+                    self._targets |= page.value.targets
+                    for file, sent in zip(page.value.files, page.json()["files"], strict=True):
+                        if f"{file.bucket}/{file.key}".startswith(prefix):
+                            yield _File(
+                                **asdict(file), member=member, document={"member": member, **sent}
+                            )
 
     def describe_target(self, bucket: str) -> str:
         """Say whose bucket would receive the listed files of a deleted bucket of this name."""
         if (target := self._targets.get(bucket)) is None:
             return f"The bucket {bucket} does not exist. Create it first."
-        owner = f"the access key {target['owner']}" if target["owner"] else "no access key"
-        access = target["anonymous_access"]
+        owner = f"the access key {target.owner}" if target.owner else "no access key"
+        access = target.anonymous_access
         if access is None:
             exposure = "It is public, because this cluster requires no keys."
-        elif access["summary"]:
-            exposure = f"It is public. Clients without a key may: {access['summary']}."
-        elif access["file_acls"]:
+        elif access.summary:
+            exposure = f"It is public. Clients without a key may: {access.summary}."
+        elif access.file_acls:
             exposure = "It is not public, but the ACL of a file can make that file public."
         else:
             exposure = "It is not public."
@@ -251,35 +259,35 @@ class _SetAsideFileLister:
             raise Failure("\n".join(self._outages.values()))
 
 
-def _format_label(file: Json) -> str:
-    name = f"{file['bucket']}/{file['key']}"
-    if file["version_id"]:
-        return f"{name} (version {file['version_id']})"
-    return f"{name} (multipart upload or metadata)" if file["is_internal"] else name
+def _format_label(file: _File) -> str:
+    name = f"{file.bucket}/{file.key}"
+    if file.version_id:
+        return f"{name} (version {file.version_id})"
+    return f"{name} (multipart upload or metadata)" if file.is_internal else name
 
 
 def _restore_files(
-    session: Session, client: NodeClient, member: str, files: Iterator[Json]
+    session: Session, client: NodeClient, member: str, files: Iterator[_File]
 ) -> Iterator[str]:
     """Restore files of one member, name those that stay set aside, and yield each final state."""
-    running_files: list[Json] = []
+    running_files: list[_File] = []
     notes: set[str] = set()
     while batch := [*running_files, *islice(files, RESTORE_BATCH - len(running_files))]:
-        body = {"member": member, "ids": [file["id"] for file in batch]}
-        outcomes = client.request("POST", "/v1/aside/restore", body=body).json()["outcomes"]
+        body = api.aside.AsideRestoreJson([file.id for file in batch], member)
+        outcomes = client.call(api.aside.restore_set_aside(body)).value.outcomes
         running_files = []
         for file, outcome in zip(batch, outcomes, strict=True):
-            state = outcome["state"]
+            state = outcome.state
             label = _format_label(file)
             messages = {
                 "superseded": f"Skipped: {label}. It was written or deleted later.",
-                "failed": f"Not restored: {label}. {outcome['reason']}",
+                "failed": f"Not restored: {label}. {outcome.reason}",
             }
             if state in messages:
                 click.echo(escape_control_chars(messages[state]), err=True)
-            elif outcome["reason"] and outcome["reason"] not in notes:
-                notes.add(outcome["reason"])
-                click.echo(escape_control_chars(outcome["reason"]), err=True)
+            elif outcome.reason and outcome.reason not in notes:
+                notes.add(outcome.reason)
+                click.echo(escape_control_chars(outcome.reason), err=True)
             if state == "running":
                 running_files.append(file)
             elif state != "gone":
@@ -288,29 +296,29 @@ def _restore_files(
             session.timing.sleep(RESTORE_POLL_S)
 
 
-def _export_file(client: NodeClient, target: DownloadDirectory, file: Json) -> None:
-    """Save a file and set its `path`, or else set its `fault`."""
+def _export_file(client: NodeClient, target: DownloadDirectory, file: _File) -> bool:
+    """Save a file, and add its path or the fault to its document. Return True if it was saved."""
+    fault = file.fault
     try:
-        if not file["fault"]:
-            file["path"] = _save_file(client, target, file)
+        if not fault:
+            file.document["path"] = _save_file(client, target, file)
     except Failure as failure:
         is_down = failure.is_temporary or failure.code == "not_alive"
         if failure.ends_all or failure.exit_code == EXIT_DENIED or is_down:
             raise
-        file["fault"] = failure.message
-    if file["fault"]:
-        click.echo(
-            escape_control_chars(f"Not exported: {_format_label(file)}. {file['fault']}"), err=True
-        )
+        fault = file.document["fault"] = failure.message
+    if fault:
+        print_message(f"Not exported: {_format_label(file)}. {fault}")
+    return not fault
 
 
-def _save_file(client: NodeClient, target: DownloadDirectory, file: Json) -> str:
+def _save_file(client: NodeClient, target: DownloadDirectory, file: _File) -> str:
     """Download a file to the first of its possible paths that is free and valid, and return it."""
-    suffix = blake3(f"{file['member']} {file['id']}".encode()).hexdigest()[:24]
-    preferred_path = f"files/{file['bucket']}/{file['key']}"
-    query = urlencode({"member": file["member"]})
+    suffix = blake3(f"{file.member} {file.id}".encode()).hexdigest()[:24]
+    preferred_path = f"files/{file.bucket}/{file.key}"
+    url = url_of(api.aside.read_set_aside(file.id, {"member": file.member}))
     with ExitStack() as scope:
-        for path in () if file["is_internal"] else (preferred_path, f"{preferred_path}~{suffix}"):
+        for path in () if file.is_internal else (preferred_path, f"{preferred_path}~{suffix}"):
             if not exists(os.path.join(target.path, path), if_unknown=True):
                 with suppress(Failure, UnicodeError):
                     sink = scope.enter_context(target.open_file(path))
@@ -319,17 +327,17 @@ def _save_file(client: NodeClient, target: DownloadDirectory, file: Json) -> str
             path = f"other/{suffix}"
             sink = scope.enter_context(target.open_file(path))
         receive = partial(_receive_file, client, file, sink)
-        client.exchange("GET", f"/v1/aside/files/{file['id']}?{query}", {}, receive)
+        client.exchange("GET", url, {}, receive)
     return path
 
 
 def _receive_file(
-    client: NodeClient, file: Json, sink: DownloadSink, response: StreamedResponse
+    client: NodeClient, file: _File, sink: DownloadSink, response: StreamedResponse
 ) -> None:
     if response.status != 200:
         raise client.make_failure(read_all(response))
     digest = blake3()
-    remaining_bytes = file["size"]
+    remaining_bytes = file.size
     # A node aborts the response at a lost chunk. A retry would take the node for dead.
     with closing(response), suppress(OSError):
         while remaining_bytes >= 0 and (block := response.read(BLOCK_BYTES)):
@@ -338,6 +346,6 @@ def _receive_file(
             remaining_bytes -= len(block)
     if remaining_bytes:
         raise Failure("The download broke off. If that happens again, a part of the file is lost.")
-    has_digest = len(file["etag"]) == 64 and "-" not in file["etag"] and not file["is_internal"]
-    if has_digest and file["etag"] != digest.hexdigest():
+    has_digest = len(file.etag) == 64 and "-" not in file.etag and not file.is_internal
+    if has_digest and file.etag != digest.hexdigest():
         raise Failure("Its content does not match its digest.")

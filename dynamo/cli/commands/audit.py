@@ -2,18 +2,28 @@
 
 import json
 from collections.abc import Iterable, Mapping
-from operator import itemgetter
-from typing import Any
+from operator import attrgetter
+from typing import Any, cast
 
 import click
 
+from dynamo import api
+from dynamo.api.audit import (
+    AuditEntry,
+    AuditPageJson,
+    AuditPageQuery,
+    DroppedJson,
+    GapJson,
+    LogJson,
+)
+from dynamo.api.cluster import ClusterJson
 from dynamo.cli.support.option_types import QuantityType, warn_of_ambiguous_point
 from dynamo.cli.support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli.support.session import Session, warn, with_cluster
 from dynamo.cli.support.terminal import print_table
+from dynamo.client.calls import Answer
 from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_USAGE, Failure
-from dynamo.client.node_client import NodeAnswer, NodeClient
-from dynamo.client.paging import paginate
+from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.features.audit.filters import BadTime, normalize_path, read_period
 from dynamo.features.audit.wording import describe_action, describe_client
@@ -25,12 +35,12 @@ from dynamo.text.phrases import (
     render_names,
 )
 from dynamo.text.quantities import read_integer
+from dynamo.text.setting_changes import SettingChange
 from dynamo.text.timestamps import read_timestamp_span, timestamp
 
 PAGE_SIZE = 1000
 COLUMNS = ("TIME", "BY", "ACTION", "TARGET", "FROM", "NODE")
 
-_WHOLE_LOG = "/v1/audit"
 _OUTCOMES = {"refused": ": refused", "unknown": ": outcome unknown"}
 _KINDS = {"expiry": "expiries", "request": "requests and new or extended locks"}
 _GAPS = {
@@ -101,25 +111,28 @@ def command(
     now = session.timing.wall()
     target = None if path is None else parse_path(normalize_path(path))
     query = _read_times({name: text for name, text in times.items() if text is not None}, now)
-    query |= {"file": f"{target.bucket}/{target.key}"} if target else {}
-    query |= ({"key": key} if key else {}) | ({"only": "deletes"} if deletes else {})
-    query |= {"issuer": issuer} if issuer else {}
-    route = _choose_route(session, client, target)
-    entries = list[Any]()
+    if target:
+        query["file"] = f"{target.bucket}/{target.key}"
+    if key:
+        query["key"] = key
+    if deletes:
+        query["only"] = "deletes"
+    if issuer:
+        query["issuer"] = issuer
+    bucket = _find_owned_bucket(session, client, target)
+    entries = list[AuditEntry]()
     silent_nodes = dict[str, str]()
-
-    def fetch_page(position: dict[str, str]) -> NodeAnswer:
-        params = {**query, **position, "limit": str(min(limit - len(entries), PAGE_SIZE))}
-        return _request_page(client, route, params)
-
-    for response in paginate(fetch_page):
+    while True:
+        query["limit"] = min(limit - len(entries), PAGE_SIZE)
+        response = _request_page(client, bucket, query)
         session.report_result(response, "")
-        page = response.json()
-        entries += page["entries"]
-        silent_nodes |= {member["node"]: member["why"] for member in page["silent"]}
-        if len(entries) >= limit:
+        page = response.value
+        entries += page.entries
+        silent_nodes |= {member.node: member.why for member in page.silent}
+        if len(entries) >= limit or page.next is None:
             break
-    period_start = entries[-1]["time"] if page["next"] and entries else query.get("since", "")
+        query["start_after"] = page.next
+    period_start = entries[-1].time if page.next and entries else query.get("since", "")
     if not session.as_json:
         if entries:
             _print_entries(entries, now, with_values=values)
@@ -130,25 +143,27 @@ def command(
             click.echo(f"No matching entries.{advice}", err=True)
         for note in _list_notes(entries, page, period_start, now):
             click.echo(note, err=True)
-    _warn_of_gaps(page["gaps"], period_start, now)
+    _warn_of_gaps(page.gaps, period_start, now)
     # An owner may not ask which nodes are evicted.
-    _report_silent_nodes(session, silent_nodes, query.get("since", "") * (route == _WHOLE_LOG))
+    _report_silent_nodes(session, silent_nodes, "" if bucket else query.get("since", ""))
 
 
-def _choose_route(session: Session, client: NodeClient, target: StoredPath | None) -> str:
+def _find_owned_bucket(session: Session, client: NodeClient, target: StoredPath | None) -> str:
     """Ask what a key may do rather than try it, because a refusal would itself enter the log."""
     if target is None or session.login.admin_token or not session.login.key:
-        return _WHOLE_LOG
-    access = client.request("GET", "/v1/access").json()
-    is_owner = access["client"] == "key" and not access.get("may_observe")
-    return f"{target.bucket_url}/audit" if is_owner else _WHOLE_LOG
+        return ""
+    access = client.call(api.access.get_access()).value
+    is_owner = access.client == "key" and not access.may_observe
+    return target.bucket if is_owner else ""
 
 
-def _request_page(client: NodeClient, route: str, params: dict[str, str]) -> NodeAnswer:
+def _request_page(client: NodeClient, bucket: str, query: AuditPageQuery) -> Answer[AuditPageJson]:
     try:
-        return client.request("GET", route, params)
+        if bucket:
+            return client.call(api.audit.search_bucket_audit_log(bucket, query))
+        return client.call(api.audit.search_audit_log(query))
     except Failure as failure:
-        if route == _WHOLE_LOG:
+        if not bucket:
             if failure.is_refusal:
                 failure.add_advice("The owner of a bucket can run `dynamo audit BUCKET`.")
         elif failure.is_refusal:
@@ -159,18 +174,18 @@ def _request_page(client: NodeClient, route: str, params: dict[str, str]) -> Nod
         raise
 
 
-def _warn_of_gaps(gaps: list[Any], period_start: str, now: float) -> None:
+def _warn_of_gaps(gaps: list[GapJson], period_start: str, now: float) -> None:
     for gap in gaps:
-        if gap["before"] > period_start:
-            time_text = render_local_time(gap["before"], now, with_seconds=True)
-            consequence = _GAPS.get(gap["cause"], _UNKNOWN_GAP).format(time_text)
-            warn(f"{escape_control_chars(gap['node'])} {consequence}")
+        if gap.before > period_start:
+            time_text = render_local_time(gap.before, now, with_seconds=True)
+            consequence = _GAPS.get(gap.cause, _UNKNOWN_GAP).format(time_text)
+            warn(f"{escape_control_chars(gap.node)} {consequence}")
 
 
 def _report_silent_nodes(session: Session, silent_nodes: dict[str, str], since: str) -> None:
     """Raise `Failure` if entries are missing. Only warn of a node that was absent throughout."""
     if silent_nodes and since:
-        absent_nodes = _list_absent_since(session.client().fetch_cluster().json(), since)
+        absent_nodes = _list_absent_since(session.client().fetch_cluster().value, since)
         for name in map(escape_control_chars, absent_nodes):
             warn(f"{name} is evicted, and was not seen in this period. Its log was not searched.")
         silent_nodes = {
@@ -182,10 +197,10 @@ def _report_silent_nodes(session: Session, silent_nodes: dict[str, str], since: 
         raise Failure(_describe_missing_nodes(silent_nodes), EXIT_TEMPFAIL)
 
 
-def _list_absent_since(cluster: Mapping[str, Any], since: str) -> list[str]:
+def _list_absent_since(cluster: ClusterJson, since: str) -> list[str]:
     """Return the evicted nodes that went down before `since`. One with another secret is up."""
-    down_times = cluster["evicted_down_since"].items()
-    return [name for name, time in down_times if time < since and name not in cluster["mismatched"]]
+    down_times = cluster.evicted_down_since.items()
+    return [name for name, time in down_times if time < since and name not in cluster.mismatched]
 
 
 def _describe_missing_nodes(silent_nodes: dict[str, str]) -> str:
@@ -198,7 +213,7 @@ def _describe_missing_nodes(silent_nodes: dict[str, str]) -> str:
     return f"{message} ({escape_control_chars(reasons)})."
 
 
-def _read_times(times: Mapping[str, str], now: float) -> dict[str, str]:
+def _read_times(times: Mapping[str, str], now: float) -> AuditPageQuery:
     """Return `since` and `until` for the node. Warn of limits that exclude more than they seem."""
     try:
         period = read_period(times, now, is_local=True)
@@ -213,23 +228,23 @@ def _read_times(times: Mapping[str, str], now: float) -> dict[str, str]:
         if last_ms - period["until"] > 60_000:
             end = render_local_time(timestamp(last_ms), now, with_seconds=True)
             warn(f"--until means the start of that day. To include the day, write '{end}'.")
-    return {name: timestamp(ms) for name, ms in period.items()}
+    return cast("AuditPageQuery", {name: timestamp(ms) for name, ms in period.items()})
 
 
-def _print_entries(entries: Iterable[Mapping[str, Any]], now: float, *, with_values: bool) -> None:
+def _print_entries(entries: Iterable[AuditEntry], now: float, *, with_values: bool) -> None:
     if not with_values:
         rows = [_format_row(entry, now) for entry in entries]
         print_table(COLUMNS, rows, wrapped="BY ACTION TARGET")
         return
     for entry in entries:
         lines = ["  ".join(_format_row(entry, now))]
-        lines += [f"    {_format_change(change)}" for change in entry.get("changes", ())]
-        lines += [f"    Warning: {warning}" for warning in entry.get("warnings", ())]
+        lines += [f"    {_format_change(change)}" for change in entry.changes]
+        lines += [f"    Warning: {warning}" for warning in entry.warnings]
         click.echo("\n".join(map(escape_control_chars, lines)))
 
 
-def _format_change(change: Mapping[str, Any]) -> str:
-    return f"{change['setting']}: {_format_value(change['old'])} -> {_format_value(change['new'])}"
+def _format_change(change: SettingChange) -> str:
+    return f"{change.setting}: {_format_value(change.old)} -> {_format_value(change.new)}"
 
 
 def _format_value(value: Any) -> str:
@@ -238,52 +253,52 @@ def _format_value(value: Any) -> str:
     return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
 
 
-def _format_row(entry: Mapping[str, Any], now: float) -> tuple[str, ...]:
+def _format_row(entry: AuditEntry, now: float) -> tuple[str, ...]:
     action, target = describe_action(entry)
-    if "version" in entry:
-        target = f"{target} ({entry['version']})"
-    if entry["outcome"] != "done":
-        action += _OUTCOMES.get(entry["outcome"], f": failed with {entry['status']}")
-    time_text = render_local_time(entry["time"], now, with_seconds=True)
+    if entry.version:
+        target = f"{target} ({entry.version})"
+    if entry.outcome != "done":
+        action += _OUTCOMES.get(entry.outcome, f": failed with {entry.status}")
+    time_text = render_local_time(entry.time, now, with_seconds=True)
     client = describe_client(entry)
-    return time_text, client, action, target, entry["address"] or MISSING, entry["node"]
+    return time_text, client, action, target, entry.address or MISSING, entry.node
 
 
 def _list_notes(
-    entries: list[Any], page: Mapping[str, Any], period_start: str, now: float
+    entries: list[AuditEntry], page: AuditPageJson, period_start: str, now: float
 ) -> Iterable[str]:
     """Yield notes about entries that may be missing from the output."""
-    if any("claimed_key" in entry for entry in entries):
+    if any(entry.claimed_key for entry in entries):
         yield '"claiming" means that a request named the key, but was not accepted as that key.'
-    if page["next"] is not None:
+    if page.next is not None:
         yield "There may be older entries. --limit shows more."
-    if dropped_count := sum(entry.get("left_out", 0) for entry in entries):
+    if dropped_count := sum(entry.left_out for entry in entries):
         count = format_count(dropped_count, "entry", "entries")
         yield f"{count} in this period could not be recorded, for example due to rate limiting."
-    evictions_by_kind: dict[str, list[Any]] = {}
-    for eviction in page["dropped"]:
-        if eviction["before"] > period_start:
-            evictions_by_kind.setdefault(
-                _KINDS.get(eviction["kind"], eviction["kind"] + "s"), []
-            ).append(eviction)
+    evictions_by_kind: dict[str, list[DroppedJson]] = {}
+    for eviction in page.dropped:
+        if eviction.before > period_start:
+            evictions_by_kind.setdefault(_KINDS.get(eviction.kind, eviction.kind + "s"), []).append(
+                eviction
+            )
     for kind, evictions in evictions_by_kind.items():
-        nodes = render_names([eviction["node"] for eviction in evictions])
-        cutoff = max(eviction["before"] for eviction in evictions)
+        nodes = render_names([eviction.node for eviction in evictions])
+        cutoff = max(eviction.before for eviction in evictions)
         yield (
             f"The log of {nodes} was full, and lacks {kind} from before "
             f"{render_local_time(cutoff, now)}."
         )
-    yield from _describe_beginnings(page["logs"], period_start, now)
+    yield from _describe_beginnings(page.logs, period_start, now)
 
 
-def _describe_beginnings(logs: list[Any], period_start: str, now: float) -> Iterable[str]:
+def _describe_beginnings(logs: list[LogJson], period_start: str, now: float) -> Iterable[str]:
     """Yield when the logs begin that do not cover the whole period."""
-    if unknown_nodes := [log["node"] for log in logs if log["since"] is None]:
+    if unknown_nodes := [log.node for log in logs if log.since is None]:
         yield f"It is unknown when the log of {render_names(unknown_nodes)} begins."
-    late_logs = [log for log in logs if (log["since"] or "") > period_start]
+    late_logs = [log for log in logs if (log.since or "") > period_start]
     nodes_by_time: dict[str, list[str]] = {}
-    for log in sorted(late_logs, key=itemgetter("since"), reverse=True):
-        nodes_by_time.setdefault(render_local_time(log["since"], now), []).append(log["node"])
+    for log in sorted(late_logs, key=attrgetter("since"), reverse=True):
+        nodes_by_time.setdefault(render_local_time(log.since, now), []).append(log.node)
     beginnings = [
         f"{time} on {render_names(sorted(nodes))}" for time, nodes in nodes_by_time.items()
     ]

@@ -8,10 +8,17 @@ from collections.abc import Callable
 from typing import Any
 
 import click
+from msgspec import UNSET
 
+from dynamo import api
+from dynamo.api.buckets import BucketChangeJson, CountedBucketJson
+from dynamo.api.erasure_coding import Code
+from dynamo.api.errors import ProblemDocument
+from dynamo.api.model import RequestKind
+from dynamo.api.settings import OldVersions, Settings, SettingsChange
 from dynamo.cli import deleted_buckets
 from dynamo.cli import erasure_coding as codes
-from dynamo.cli.bucket_requests import fetch_properties, fetch_settings
+from dynamo.cli.bucket_requests import fetch_properties, fetch_properties_to_change, fetch_settings
 from dynamo.cli.bucket_settings import describe_settings
 from dynamo.cli.commands.bucket_settle import settle
 from dynamo.cli.support.change_warnings import print_warnings
@@ -29,9 +36,10 @@ from dynamo.cli.support.session import (
 )
 from dynamo.cli.support.terminal import print_table, print_text
 from dynamo.cli.version_retention import list_earlier_expiries
+from dynamo.client.calls import NodeAnswer, decode_reply
 from dynamo.client.failure import Failure
 from dynamo.client.network_errors import NetworkError
-from dynamo.client.node_client import NodeClient, quote_segment
+from dynamo.client.node_client import NodeClient
 from dynamo.text.bucket_kinds import (
     S3_NAME_RULE,
     S3_PROPERTIES,
@@ -57,7 +65,7 @@ QUORUM_PROPERTIES = ("n", "r", "w", "conflicts", "quorum")
 DEFAULT = "default"
 """The option value that resets a property to the cluster default."""
 
-UNSET = (DEFAULT, "no", "none")
+CLEARING = (DEFAULT, "no", "none")
 """The option values that clear a property."""
 
 _KEEPS_NOTHING = (
@@ -155,16 +163,13 @@ command.add_command(settle)
 def make_bucket(session: Session, name: str, s3: bool, **properties: Any) -> None:
     """Create a bucket. For S3 applications, add --s3."""
     client = session.client()
-    path = _bucket_path(name)
+    label, name = escape_control_chars(name), _check_name(name)
     if s3:
-        _check_s3_options(name.removesuffix("/"), properties)
+        _check_s3_options(name, properties)
         properties |= S3_PROPERTIES
     # A PUT would succeed for a bucket that exists with these properties.
-    if client.request("GET", path, accept=(404,)).status != 404:
-        raise Failure(
-            f"Bucket {escape_control_chars(name)} already exists. Use `dynamo bucket set` to "
-            "change it."
-        )
+    if client.call(api.buckets.get_bucket(name), accept=(404,)).status != 404:
+        raise Failure(f"Bucket {label} already exists. Use `dynamo bucket set` to change it.")
     settings = _pop_versioning_settings(properties)
     code = codes.pop_code_options(properties)
     if _needs_versioning(settings):
@@ -173,16 +178,18 @@ def make_bucket(session: Session, name: str, s3: bool, **properties: Any) -> Non
         if properties["conflicts"] == "siblings":
             raise click.UsageError("A bucket with versioning cannot keep siblings.")
         properties["conflicts"] = properties["conflicts"] or "latest"
-    response = client.request("PUT", path, body=_properties_body(properties))
+    response = client.call(
+        api.buckets.put_bucket(name, BucketChangeJson(**_properties_body(properties)))
+    )
     print_warnings(response)
     if settings:
-        print_warnings(client.request("PUT", f"{path}/settings", body=settings))
-    message = f"Bucket {escape_control_chars(name)} created."
+        print_warnings(client.call(api.settings.change_settings(name, SettingsChange(**settings))))
+    message = f"Bucket {label} created."
     if code:
         partial_outcome = (
             f"{message} Erasure coding is not enabled; use `dynamo bucket set` to enable it."
         )
-        status = codes.set_code(client, path, code, partial_outcome).json()
+        status = codes.set_code(client, name, code, partial_outcome).value
         message = _append_code_summary(message, status)
     session.report_result(response, message)
 
@@ -205,46 +212,51 @@ def update_bucket(session: Session, name: str, yes: bool, **properties: Any) -> 
     settings = _pop_versioning_settings(properties)
     code = codes.pop_code_options(properties)
     client = session.client()
-    path = _bucket_path(name)
+    label, name = escape_control_chars(name), _check_name(name)
     changes = _properties_body(properties)
     if not (changes or settings or code):
         raise click.UsageError("Specify what to change, such as --n 3.")
-    bucket = fetch_properties(client, path, is_changing=bool(changes))
-    if settings.get("versioning") == "on" and (bucket | changes).get("conflicts") == "siblings":
-        raise Failure(escape_control_chars(advise_versioning(bucket["name"], "siblings")))
+    bucket = (fetch_properties_to_change if changes else fetch_properties)(client, name)
+    conflicts = bucket.conflicts if bucket else None
+    if settings.get("versioning") == "on" and changes.get("conflicts", conflicts) == "siblings":
+        raise Failure(escape_control_chars(advise_versioning(name, "siblings")))
     if _needs_versioning(settings):
-        state = fetch_settings(client, path, "versioning", is_needed=False).get("versioning")
+        state = fetch_settings(client, name, "versioning", is_needed=False).versioning
         if state == "off":
             raise Failure(_KEEPS_NOTHING)
-    if changes.get("conflicts") == "latest" != bucket["conflicts"]:
-        confirm(ask_to_discard_siblings(escape_control_chars(name)), yes)
-    is_n_confirmed = "n" in changes and not yes and _confirm_shortage(client, path, changes["n"])
+    if changes.get("conflicts") == "latest" != conflicts:
+        confirm(ask_to_discard_siblings(label), yes)
+    is_n_confirmed = "n" in changes and not yes and _confirm_shortage(client, name, changes["n"])
+    response: NodeAnswer
     if changes:
-        response = client.request("PATCH", path, body=changes)
-        print_warnings(response, except_for=["conflicts", *["n"] * is_n_confirmed])
-    if "public" in changes and not (changes["public"] or bucket.get("public")):
+        response = changed = client.call(
+            api.buckets.change_bucket(name, BucketChangeJson(**changes))
+        )
+        print_warnings(changed, except_for=["conflicts", "n"] if is_n_confirmed else ["conflicts"])
+    if changes.get("public", True) is None and isinstance(bucket, CountedBucketJson):
         _warn_if_still_open(bucket)  # The node warns only of what a request changes.
     if settings:
-        response = client.request("PUT", f"{path}/settings", body=settings)
-        print_warnings(response)
+        response = stored = client.call(
+            api.settings.change_settings(name, SettingsChange(**settings))
+        )
+        print_warnings(stored)
     if "old_versions" in settings:
-        fields = "lifecycle,old_versions,other_rules"
-        _warn_of_earlier_expiries(fetch_settings(client, path, fields, is_needed=False))
-    message = f"Bucket {escape_control_chars(name)} updated."
+        _warn_of_earlier_expiries(client, name)
+    message = f"Bucket {label} updated."
     if code:
         partial_outcome = (
             "All settings except erasure coding were updated." if changes or settings else ""
         )
-        response = codes.set_code(client, path, code, partial_outcome)
-        message = _append_code_summary(message, response.json())
+        response = coded = codes.set_code(client, name, code, partial_outcome)
+        message = _append_code_summary(message, coded.value)
     elif "n" in changes:
         # The replication factor affects the fault tolerance of erasure-coded files.
-        status = client.get_json_or_none(f"{path}/code", (403,))
-        if status and status["code"] != "off":
+        status = client.fetch_or_none(api.erasure_coding.get_code(name, {}), accept=(403,))
+        if status and status.code != "off":
             message = _append_code_summary(message, status)
     session.report_result(response, message)
     if not changes.keys().isdisjoint(QUORUM_PROPERTIES):
-        _warn_if_unavailable(session, name.removesuffix("/"))
+        _warn_if_unavailable(session, name)
 
 
 def _needs_versioning(settings: dict[str, Any]) -> bool:
@@ -252,27 +264,33 @@ def _needs_versioning(settings: dict[str, Any]) -> bool:
     return bool(settings.get("old_versions")) and settings.get("versioning") != "on"
 
 
-def _warn_if_still_open(bucket: dict[str, Any]) -> None:
-    if summary := (bucket.get("anonymous_access") or {}).get("summary"):
+def _warn_if_still_open(bucket: CountedBucketJson) -> None:
+    if not bucket.public and (summary := _summarize_anonymous_access(bucket)):
         warn(
-            f"Bucket {escape_control_chars(bucket['name'])} stays public through its policy or "
+            f"Bucket {escape_control_chars(bucket.name)} stays public through its policy or "
             f"ACL: without a key, anyone can {summary}. Change these, or set a public access block."
         )
 
 
-def _warn_of_earlier_expiries(settings: dict[str, Any]) -> None:
-    for expiry in list_earlier_expiries(settings, settings.get("old_versions")):
+def _summarize_anonymous_access(bucket: CountedBucketJson) -> str:
+    return bucket.anonymous_access.summary if bucket.anonymous_access else ""
+
+
+def _warn_of_earlier_expiries(client: NodeClient, name: str) -> None:
+    settings = fetch_settings(client, name, "lifecycle,old_versions,other_rules", is_needed=False)
+    days = settings.old_versions.days if settings.old_versions else None
+    for expiry in list_earlier_expiries(settings, days):
         warn(escape_control_chars(f"{expiry.describe()} `dynamo bucket show` lists the rules."))
 
 
 def _warn_if_unavailable(session: Session, name: str) -> None:
     """Warn if the bucket's settings need more nodes than are up."""
     try:
-        health = session.client().get_once("/readyz").json()
+        health = session.client().call_once(api.cluster.check_readiness()).value
     except Failure, NetworkError:
         return  # The change has succeeded all the same.
-    buckets = health.get("unavailable_buckets", {})
-    labels = {"read": "reads", "write": "writes", "list": "listings"}
+    buckets = health.unavailable_buckets or {}
+    labels: dict[RequestKind, str] = {"read": "reads", "write": "writes", "list": "listings"}
     if kinds := [label for kind, label in labels.items() if name in buckets.get(kind, ())]:
         warn(
             f"With these settings, requests fail now in bucket {escape_control_chars(name)} "
@@ -280,7 +298,7 @@ def _warn_if_unavailable(session: Session, name: str) -> None:
         )
 
 
-def _append_code_summary(message: str, status: Any) -> str:
+def _append_code_summary(message: str, status: Code) -> str:
     return "\n".join([message, *map(escape_control_chars, codes.describe_coding_status(status))])
 
 
@@ -290,25 +308,28 @@ def _append_code_summary(message: str, status: Any) -> str:
 def show_bucket(session: Session, name: str) -> None:
     """Show a bucket's effective settings, disk usage and fault tolerance."""
     client = session.client()
-    path = _bucket_path(name)
-    bucket = client.request("GET", path).json()
+    name = _check_name(name)
+    response = client.call(api.buckets.get_bucket(name))
     # Not every client may read all settings.
-    settings_response = client.request("GET", f"{path}/settings", accept=(401, 403))
-    settings = settings_response.json() if settings_response.status == 200 else None
+    settings_response = client.call(api.settings.get_settings(name, {}), accept=(401, 403))
+    is_readable = settings_response.status == 200
     if session.as_json:
-        click.echo(json.dumps(bucket | {"settings": settings}, ensure_ascii=False))
+        added = {"settings": settings_response.json() if is_readable else None}
+        click.echo(json.dumps(response.json() | added, ensure_ascii=False))
         return
+    bucket = response.value
+    settings = settings_response.value if is_readable else Settings()
     if settings_response.status == 403:
-        settings = fetch_settings(client, path, "readable", is_needed=False)
-    code = client.request("GET", f"{path}/code").json()
+        settings = fetch_settings(client, name, "readable", is_needed=False)
+    code = client.call(api.erasure_coding.get_code(name, {})).value
     rows = [
-        ("files", _mark_approximate(bucket, render_number(bucket.get("objects")))),
-        ("size", _mark_approximate(bucket, render_size(bucket.get("bytes")))),
-        *describe_settings(bucket, settings or {}),
-        *[("undeleted", "yes")] * bucket.get("undeleted", False),
+        ("files", _mark_approximate(bucket, render_number(bucket.objects))),
+        ("size", _mark_approximate(bucket, render_size(bucket.bytes))),
+        *describe_settings(bucket, settings),
+        *([("undeleted", "yes")] if bucket.undeleted else []),
         *codes.code_summary_fields(code),
     ]
-    print_table(("BUCKET", bucket["name"]), rows, wrapped=bucket["name"])
+    print_table(("BUCKET", bucket.name), rows, wrapped=bucket.name)
     if settings_response.status in (401, 403):
         click.echo("You may not read the bucket's other settings.", err=True)
     print_text(" ".join(codes.describe_coding_status(code)))
@@ -324,7 +345,7 @@ def _pop_versioning_settings(options: dict[str, Any]) -> dict[str, Any]:
     elif retention_s is not None:
         if retention_s % DAY_S:
             raise click.UsageError("--keep-old takes whole days, such as 30d or 4w.")
-        settings["old_versions"] = {"days": retention_s // DAY_S}
+        settings["old_versions"] = OldVersions(retention_s // DAY_S)
     return settings
 
 
@@ -339,11 +360,10 @@ def remove_bucket(session: Session, name: str, purge: bool, yes: bool) -> None:
     `dynamo bucket undelete` restores it during the grace period, which is one day by default.
     """
     client = session.client()
-    path = _bucket_path(name)
-    name = name.removesuffix("/")
+    name = _check_name(name)
     deleted_namesakes = deleted_buckets.fetch_deleted(client, name) if purge else []
     try:
-        bucket = fetch_properties(client, path)
+        bucket = fetch_properties(client, name)
     except Failure as failure:
         if failure.code != "no_such_bucket" or not deleted_namesakes:
             raise
@@ -355,14 +375,15 @@ def remove_bucket(session: Session, name: str, purge: bool, yes: bool) -> None:
         yes,
     )
     # The bucket existed a moment ago, so a 404 means that an earlier attempt deleted it.
-    response = client.request(
-        "DELETE", path, {"purge" if purge else "recursive": "true"}, accept=(404,)
+    response = client.call(
+        api.buckets.delete_bucket(name, {"purge": True} if purge else {"recursive": True}),
+        accept=(404,),
     )
     if response.status != 404:
         session.report_result(response, "")
     shows_undo = sys.stderr.isatty() and not purge
     if shows_undo and (retained_buckets := deleted_buckets.fetch_deleted(client, name)):
-        expiry = render_local_time(retained_buckets[0]["expires"], session.timing.wall())
+        expiry = render_local_time(retained_buckets[0].expires, session.timing.wall())
         undo_command = f"dynamo bucket undelete {escape_control_chars(shlex.quote(name))}"
         click.echo(f"The data is kept until {expiry}. `{undo_command}` restores it.", err=True)
 
@@ -386,19 +407,18 @@ def undelete(session: Session, name: str, which: int | None) -> None:
     Without --id, this is the one that was deleted last.
     """
     client = session.client()
-    path = _bucket_path(name, deleted_buckets.PATH)
+    call = api.buckets.undelete_bucket(_check_name(name), _id_query(which))
     headers = {"Idempotency-Key": secrets.token_hex(16)}
-    response = client.request(
-        "POST", f"{path}/undelete", _id_query(which), headers=headers, accept=(409,)
-    )
+    response = client.call(call, headers=headers, accept=(409,))
     if response.status == 409:
-        problem = response.json()
+        problem = decode_reply(response.body, ProblemDocument)
         advice = (
             " Delete it first with `dynamo bucket rm`. Then find the earlier one with "
             "`dynamo bucket ls --deleted`, and pass its --id."
         )
         raise Failure(
-            escape_control_chars(problem["detail"]) + advice * (problem["code"] == "bucket_exists")
+            escape_control_chars(problem.detail)
+            + (advice if problem.code == "bucket_exists" else "")
         )
     session.report_result(response, f"Bucket {escape_control_chars(name)} is restored.")
     if not session.as_json and (
@@ -422,27 +442,28 @@ def purge_deleted(session: Session, name: str, which: int | None, yes: bool) -> 
 
 
 def _purge_deleted(session: Session, name: str, bucket_id: int | None, yes: bool) -> None:
-    path = _bucket_path(name, deleted_buckets.PATH)
+    call = api.buckets.purge_bucket(_check_name(name), _id_query(bucket_id))
     subject = "all deleted buckets" if bucket_id is None else f"deleted bucket {bucket_id}"
     confirm(f"Permanently free the data of {subject} named {escape_control_chars(name)}?", yes)
-    response = session.client().request("POST", f"{path}/purge", _id_query(bucket_id), repeat=False)
+    response = session.client().call(call, repeat=False)
     session.report_result(response, "")
 
 
-def _confirm_shortage(client: NodeClient, path: str, copies: int | None) -> bool:
+def _confirm_shortage(client: NodeClient, name: str, copies: int | None) -> bool:
     """On a terminal, ask before a replication factor that does not fit. Return True if it asked."""
     if not sys.stdin.isatty():
         return False
-    preview = client.request("PATCH", path, body={"n": copies, "dry_run": True}, accept=(400,))
-    for warning in preview.json().get("warnings", ()):
-        if warning["kind"] == "lacks_space":
-            confirm_or_warn(escape_control_chars(warning["message"]))
+    dry_run = api.buckets.change_bucket(name, BucketChangeJson(n=copies, dry_run=True))
+    preview = client.fetch_or_none(dry_run, accept=(400,))
+    for warning in (preview.warnings or ()) if preview else ():
+        if warning.kind == "lacks_space":
+            confirm_or_warn(escape_control_chars(warning.message))
             return True
     return False
 
 
-def _id_query(bucket_id: int | None) -> dict[str, str]:
-    return {} if bucket_id is None else {"id": str(bucket_id)}
+def _id_query(bucket_id: int | None) -> api.buckets.DeletedBucketQuery:
+    return {} if bucket_id is None else {"id": bucket_id}
 
 
 @command.command("ls")
@@ -453,20 +474,20 @@ def list_buckets(session: Session, deleted: bool) -> None:
     if not deleted:
         print_buckets(session)
         return
-    response = session.client().request("GET", deleted_buckets.PATH)
-    if session.as_json or not response.json()["buckets"]:
+    response = session.client().call(api.buckets.list_deleted_buckets())
+    if session.as_json or not response.value.buckets:
         session.report_result(response, "No deleted buckets are retained.")
     else:
-        deleted_buckets.print_deleted(response.json()["buckets"], session.timing.wall())
+        deleted_buckets.print_deleted(response.value.buckets, session.timing.wall())
 
 
 def print_buckets(session: Session) -> None:
     client = session.client()
-    response = client.request("GET", "/v1/buckets")
-    has_hidden = is_partial(client, "/v1/buckets", response)
+    response = client.call(api.buckets.list_buckets())
+    has_hidden = is_partial(client, response)
     if session.as_json:
         session.print_response(response)
-    elif buckets := response.json()["buckets"]:
+    elif buckets := response.value.buckets:
         _print_bucket_table(session, client, buckets)
     else:
         absence = "Your key sees no buckets" if has_hidden else "There are no buckets"
@@ -475,25 +496,27 @@ def print_buckets(session: Session) -> None:
         note_partial_buckets()
 
 
-def _print_bucket_table(session: Session, client: NodeClient, buckets: list[Any]) -> None:
-    is_exact = all(bucket.get("exact", True) for bucket in buckets)
+def _print_bucket_table(
+    session: Session, client: NodeClient, buckets: list[CountedBucketJson]
+) -> None:
+    is_exact = all(bucket.exact is not False for bucket in buckets)
     code_names = {
-        c["bucket"]: codes.format_code(c) for c in codes.fetch_codes(client) if c["code"] != "off"
+        c.bucket: codes.format_code(c) for c in codes.fetch_codes(client) if c.code != "off"
     }
-    summaries = [(bucket.get("anonymous_access") or {}).get("summary") for bucket in buckets]
+    summaries = list(map(_summarize_anonymous_access, buckets))
     has_open_bucket = any(summaries)
-    has_quota = any(bucket.get("max_bytes") is not None for bucket in buckets)
+    has_quota = any(bucket.max_bytes is not None for bucket in buckets)
     rows = [
         (
-            bucket["name"] + "/",
-            _mark_approximate(bucket, render_number(bucket.get("objects"))),
-            _mark_approximate(bucket, render_size(bucket.get("bytes"))),
-            str(bucket.get("n") or "default"),
-            *[code_names.get(bucket["name"], "off")] * bool(code_names),
-            bucket["conflicts"],
-            render_local_time(bucket["created"], session.timing.wall())
-            + (" (undeleted)" if bucket.get("undeleted") else ""),
-            *[(summary or MISSING) if "anonymous_access" in bucket else "not shown"]
+            bucket.name + "/",
+            _mark_approximate(bucket, render_number(bucket.objects)),
+            _mark_approximate(bucket, render_size(bucket.bytes)),
+            str(bucket.n or "default"),
+            *[code_names.get(bucket.name, "off")] * bool(code_names),
+            bucket.conflicts,
+            render_local_time(bucket.created, session.timing.wall())
+            + (" (undeleted)" if bucket.undeleted else ""),
+            *[(summary or MISSING) if bucket.anonymous_access is not UNSET else "not shown"]
             * has_open_bucket,
             *[_describe_quota(bucket)] * has_quota,
         )
@@ -517,40 +540,39 @@ def _print_bucket_table(session: Session, client: NodeClient, buckets: list[Any]
         )
 
 
-def _describe_quota(bucket: Any) -> str:
+def _describe_quota(bucket: CountedBucketJson) -> str:
     """Return the share of its quota that a bucket uses, such as "95 % of 20 MB"."""
-    max_bytes = bucket.get("max_bytes")
+    max_bytes = bucket.max_bytes
     if max_bytes is None:
         return MISSING
-    if bucket.get("bytes") is None:
+    if bucket.bytes is None:
         return render_size(max_bytes)
-    percent = percent_used(bucket["bytes"], max_bytes)
+    percent = percent_used(bucket.bytes, max_bytes)
     return _mark_approximate(bucket, f"{percent} % of {render_size(max_bytes)}")
 
 
-def _describe_contents(bucket: Any) -> str:
+def _describe_contents(bucket: CountedBucketJson | None) -> str:
     """Describe a bucket's contents for the delete confirmation."""
-    count = bucket.get("objects")
-    if count is None:
+    if bucket is None or (count := bucket.objects) is None:
         return "all files"
     files = format_count(count, "file")
-    files = f"its {files}" if bucket.get("exact", True) else f"all files (about {count:,})"
-    return f"{files}, with all old versions" if bucket.get("versions", 0) > count else files
+    files = f"its {files}" if bucket.exact is not False else f"all files (about {count:,})"
+    return f"{files}, with all old versions" if (bucket.versions or 0) > count else files
 
 
-def _mark_approximate(bucket: Any, cell: str) -> str:
+def _mark_approximate(bucket: CountedBucketJson, cell: str) -> str:
     """Prefix `cell` with "~" if the bucket's totals are approximate."""
-    return cell if cell == MISSING or bucket.get("exact", True) else f"~{cell}"
+    return cell if cell == MISSING or bucket.exact is not False else f"~{cell}"
 
 
-def _bucket_path(name: str, base: str = "/v1/buckets") -> str:
+def _check_name(name: str) -> str:
     name = name.removesuffix("/")
     if not name or "/" in name:
         raise click.UsageError(f"{name!r} is not a valid bucket name. It must not contain a slash.")
-    return f"{base}/{quote_segment(name)}"
+    return name
 
 
 def _properties_body(properties: dict[str, Any]) -> dict[str, Any]:
     """Return the properties that the user specified, as a request body."""
     specified = {name: value for name, value in properties.items() if value is not None}
-    return {name: None if value in UNSET else value for name, value in specified.items()}
+    return {name: None if value in CLEARING else value for name, value in specified.items()}

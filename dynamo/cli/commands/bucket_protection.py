@@ -2,15 +2,20 @@
 
 import json
 import re
-from typing import Any, BinaryIO
+from typing import BinaryIO
 
 import click
+from msgspec import UNSET, to_builtins
+from msgspec.structs import asdict, replace
 
+from dynamo import api
+from dynamo.api.locks import Mode
+from dynamo.api.settings import CorsRule, NewCorsRule, NewDefaultRetention, Settings, SettingsChange
 from dynamo.cli.bucket_requests import fetch_settings
 from dynamo.cli.bucket_settings import describe_cors_rule
 from dynamo.cli.keys.key_lookup import warn_if_open
 from dynamo.cli.keys.key_policy import read_policy_file
-from dynamo.cli.keys.service_account_rules import append_account, read_service_account
+from dynamo.cli.keys.service_account_rules import append_account
 from dynamo.cli.keys.service_accounts import warn_of_partial_denials
 from dynamo.cli.locks.confirmation import confirm_default_retention, with_mode_option
 from dynamo.cli.support.change_warnings import print_warnings
@@ -25,14 +30,11 @@ from dynamo.cli.support.session import (
 )
 from dynamo.cli.support.terminal import print_text
 from dynamo.client.failure import EXIT_DENIED, Failure
-from dynamo.client.node_client import NodeClient, quote_segment
+from dynamo.client.node_client import NodeClient
 from dynamo.features.object_lock.periods import format_default_retention, read_period
 from dynamo.text.phrases import escape_control_chars, format_access_key
 from dynamo.text.urls import normalize_origin
 
-Json = dict[str, Any]
-
-_LOCK_FIELDS = ("locks", "default_retention")
 _ORIGIN = re.compile(r"\*|[a-z][a-z0-9+.-]*://[a-z0-9*._:\[\]-]+")
 
 
@@ -49,7 +51,9 @@ _ORIGIN = re.compile(r"\*|[a-z][a-z0-9+.-]*://[a-z0-9*._:\[\]-]+")
 @click.option("--no-default", is_flag=True, help="Stop locking new versions by default.")
 @with_yes_option
 @with_cluster
-def lock(session: Session, name: str, mode: str | None, period: Json | None, **flags: bool) -> None:
+def lock(
+    session: Session, name: str, mode: Mode | None, period: dict[str, int] | None, **flags: bool
+) -> None:
     """Show or set a bucket's object lock and default retention.
 
     Object lock switches versioning on, and neither can be switched off again. A default retention
@@ -59,56 +63,57 @@ def lock(session: Session, name: str, mode: str | None, period: Json | None, **f
         raise click.UsageError("A default retention needs both --mode and --for.")
     if period and flags["no_default"]:
         raise click.UsageError("Give either --mode and --for, or --no-default.")
-    change: Json = {"locks": True} if period or flags["enable"] else {}
+    change = SettingsChange(locks=True if period or flags["enable"] else UNSET)
     if period or flags["no_default"]:
-        change["default_retention"] = period and {"mode": mode, **period}
+        change.default_retention = NewDefaultRetention(mode, **period) if mode and period else None
     client = session.client()
-    settings = fetch_settings(
-        client, _bucket_path(name), ",".join(_LOCK_FIELDS), is_needed=not change
-    )
-    if change:
-        settings |= _change_lock(client, name, settings, change, yes=flags["yes"])
-    if session.as_json:
-        click.echo(json.dumps({f: settings[f] for f in _LOCK_FIELDS if f in settings}))
-    else:
-        click.echo(_describe_lock(settings))
+    is_change = change != SettingsChange()
+    settings = fetch_settings(client, name, "locks,default_retention", is_needed=not is_change)
+    if is_change:
+        changed = _change_lock(client, name, settings, change, yes=flags["yes"])
+        if changed.locks is not UNSET:
+            settings.locks = changed.locks
+        if changed.default_retention is not UNSET:
+            settings.default_retention = changed.default_retention
+    click.echo(json.dumps(to_builtins(settings)) if session.as_json else _describe_lock(settings))
 
 
-def _describe_lock(settings: Json) -> str:
+def _describe_lock(settings: Settings) -> str:
     """Describe what the client has read or changed."""
-    if settings.get("locks") is False:
+    if settings.locks is False:
         return "Object lock is off."
-    sentences = ["Object lock is on."] if "locks" in settings else []
-    if "default_retention" in settings:
-        default = format_default_retention(settings["default_retention"])
+    sentences = ["Object lock is on."] if settings.locks else []
+    if settings.default_retention is not UNSET:
+        default = format_default_retention(to_builtins(settings.default_retention))
         sentences.append(f"Default retention: {default}.")
     return " ".join(sentences)
 
 
-def _change_lock(client: NodeClient, name: str, settings: Json, change: Json, *, yes: bool) -> Any:
+def _change_lock(
+    client: NodeClient, name: str, settings: Settings, change: SettingsChange, *, yes: bool
+) -> Settings:
     """Preview a change, ask about what cannot be undone, and return the changed settings."""
-    path = f"{_bucket_path(name)}/settings"
+
+    def send(change: SettingsChange) -> Settings:
+        return client.call(api.settings.change_settings(name, change)).value
+
     try:
-        preview = _preview_lock(client, path, change)
+        preview = send(replace(change, dry_run=True))
     except Failure as failure:
-        if failure.code != "bad_settings" or "locks" not in change:
+        if failure.code != "bad_settings" or not change.locks:
             raise
         # Versioning has a permission of its own, so it is sent only if the lock needs it.
-        change = change | {"versioning": "on"}
-        preview = _preview_lock(client, path, change)
-    for warning in preview.get("warnings", ()):
-        message = escape_control_chars(warning["message"])
-        if warning["kind"] != "irreversible":
+        change = replace(change, versioning="on")
+        preview = send(replace(change, dry_run=True))
+    for warning in preview.warnings or ():
+        message = escape_control_chars(warning.message)
+        if warning.kind != "irreversible":
             warn(message)
-        elif warning["setting"] != "default_retention":  # That one has its own question below.
+        elif warning.setting != "default_retention":  # That one has its own question below.
             confirm_or_warn(message, yes)
-    old_default = settings.get("default_retention")
-    confirm_default_retention(name, old_default, change.get("default_retention"), yes=yes)
-    return client.request("PUT", path, body=change).json()
-
-
-def _preview_lock(client: NodeClient, path: str, change: Json) -> Any:
-    return client.request("PUT", path, body=change | {"dry_run": True}).json()
+    old, new = (to_builtins(each.default_retention or None) for each in (settings, change))
+    confirm_default_retention(name, old, new, yes=yes)
+    return send(change)
 
 
 @click.command("policy")
@@ -124,12 +129,13 @@ def policy(session: Session, name: str, file: BinaryIO | None, remove: bool) -> 
     if file is not None and remove:
         raise click.UsageError("Give either FILE or --remove.")
     client = session.client()
-    path = _bucket_path(name)
     if file is None and not remove:
-        _print_policy(fetch_settings(client, path, "policy"), as_json=session.as_json)
+        _print_policy(fetch_settings(client, name, "policy"), as_json=session.as_json)
         return
     text = None if file is None else read_policy_file(file)
-    response = client.request("PUT", f"{path}/settings", body={"policy": text})
+    response = client.call(
+        api.settings.change_settings(name, api.settings.SettingsChange(policy=text))
+    )
     session.report_result(response, f"The policy is {'removed' if remove else 'set'}.")
     print_warnings(response)
     if text is not None:
@@ -137,17 +143,17 @@ def policy(session: Session, name: str, file: BinaryIO | None, remove: bool) -> 
         warn_if_open(client)
 
 
-def _print_policy(settings: Json, *, as_json: bool) -> None:
-    if "policy" not in settings:
+def _print_policy(settings: Settings, *, as_json: bool) -> None:
+    if settings.policy is UNSET:
         raise Failure(
             "You may not read this bucket's policy. That needs s3:GetBucketPolicy.", EXIT_DENIED
         )
     if as_json:
-        click.echo(json.dumps({"policy": settings["policy"]}))
-    elif settings["policy"] is None:
+        click.echo(json.dumps({"policy": settings.policy}))
+    elif settings.policy is None:
         click.echo("The bucket has no policy.", err=True)
     else:
-        click.echo(json.dumps(json.loads(settings["policy"]), indent=2))
+        click.echo(json.dumps(json.loads(settings.policy), indent=2))
 
 
 @click.command("cors")
@@ -172,21 +178,21 @@ def cors(session: Session, name: str, origins: tuple[str, ...], upload: bool, re
         raise click.UsageError("Give either --origin or --remove.")
     if upload and not origins:
         raise click.UsageError("--upload needs --origin.")
-    new_rule = {
-        "origins": [_read_origin(origin) for origin in origins],
-        "methods": ["GET", "HEAD", "PUT", "POST"] if upload else ["GET", "HEAD"],
-        "headers": ["*"],
-        "exposed": ["ETag", "Accept-Ranges", "Content-Range", "Content-Disposition"],
-    }
+    new_rule = CorsRule(
+        origins=tuple(map(_read_origin, origins)),
+        methods=("GET", "HEAD", "PUT", "POST") if upload else ("GET", "HEAD"),
+        headers=("*",),
+        exposed=("ETag", "Accept-Ranges", "Content-Range", "Content-Disposition"),
+    )
     client = session.client()
-    path = _bucket_path(name)
-    rules = [] if remove else fetch_settings(client, path, "cors")["cors"]
+    rules = [] if remove else list(fetch_settings(client, name, "cors").cors or ())
     if origins and new_rule not in rules:
         rules.append(new_rule)
     if origins or remove:
-        print_warnings(client.request("PUT", f"{path}/settings", body={"cors": rules}))
+        change = SettingsChange(cors=[NewCorsRule(**asdict(rule)) for rule in rules])
+        print_warnings(client.call(api.settings.change_settings(name, change)))
     if session.as_json:
-        click.echo(json.dumps({"cors": rules}))
+        click.echo(json.dumps({"cors": to_builtins(rules)}))
     elif not rules:
         click.echo("The bucket has no CORS rules.", err=True)
     else:
@@ -212,23 +218,19 @@ def access(session: Session, name: str) -> None:
 
     `dynamo key check` decides a single request, with values for its conditions.
     """
-    response = session.client().request("GET", f"{_bucket_path(name)}/access")
+    response = session.client().call(api.access.list_bucket_clients(name))
     if session.as_json:
         session.print_response(response)
         return
-    report = response.json()
-    for client in report["clients"]:
-        key_id = client["key"]
-        label = format_access_key(key_id, client["name"]) if key_id else "Anonymous clients"
-        print_text(append_account(label, read_service_account(client)))
-        for sentence in client["summary"]:
+    report = response.value
+    for client in report.clients:
+        key_id = client.key
+        label = format_access_key(key_id, client.name) if key_id else "Anonymous clients"
+        print_text(append_account(label, client.service_account))
+        for sentence in client.summary:
             print_text(sentence, prefix="  ")
-    for note in report["notes"]:
+    for note in report.notes:
         print_text(note)
-
-
-def _bucket_path(name: str) -> str:
-    return f"/v1/buckets/{quote_segment(name)}"
 
 
 SUBCOMMANDS = (lock, policy, cors, access)

@@ -73,10 +73,10 @@ def _print_balancer_config(session: Session, program: str, resolver: str) -> Non
         session.print_response(response)
         return
     is_https = session.nodes.current_url.startswith("https:")
-    upstreams = find_upstreams(list_nodes(response.json()), is_https=is_https)
-    for node in list_absent_evicted(response.json()):
+    upstreams = find_upstreams(list_nodes(response.value), is_https=is_https)
+    for node in list_absent_evicted(response.value):
         click.echo(
-            f"{describe_absence(response.json(), node['name'])} Print the file again when it has "
+            f"{describe_absence(response.value, node.name)} Print the file again when it has "
             "rejoined, or was replaced or removed.",
             err=True,
         )
@@ -104,7 +104,7 @@ def _print_balancer_config(session: Session, program: str, resolver: str) -> Non
         "`advertise.names`.",
         err=True,
     )
-    if response.json().get("access") == "open":
+    if response.value.access == "open":
         click.echo(
             "Also set `access: keys`, and give each client a key. With `access: local`, a node "
             "refuses the balancer's requests.",

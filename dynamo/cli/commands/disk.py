@@ -6,9 +6,12 @@ from contextlib import suppress
 from typing import Any
 
 import click
+import msgspec
 
+from dynamo import api
+from dynamo.api.disks import DiskChange, DiskPlan
 from dynamo.cli.disks.salvage_client import run_salvage
-from dynamo.cli.disks.status_table import Json, list_disks, print_disks
+from dynamo.cli.disks.status_table import list_disks, print_disks
 from dynamo.cli.support.command_aliases import AliasGroup
 from dynamo.cli.support.completion import complete_member
 from dynamo.cli.support.option_types import SIZE
@@ -21,8 +24,9 @@ from dynamo.cli.support.roster import (
 )
 from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.cli.support.terminal import print_text
+from dynamo.client.calls import Answer
 from dynamo.client.failure import Failure
-from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.node_client import NodeClient
 from dynamo.text.phrases import escape_control_chars, render_names, render_size
 
 # The timeout and interval of polling for a change to appear. The node may restart meanwhile.
@@ -62,9 +66,9 @@ def list_all(session: Session) -> None:
     if session.as_json:
         session.print_response(response)
         return
-    members = list_nodes(response.json())
-    print_disks(list_disks(members), response.json().get("evicted", ()))
-    if diskless_nodes := [member["name"] for member in members if not member.get("disks")]:
+    members = list_nodes(response.value)
+    print_disks(list_disks(members), response.value.evicted)
+    if diskless_nodes := [member.name for member in members if not member.disks]:
         print_text(
             f"No disks are listed for {render_names(diskless_nodes)}. "
             "`dynamo status` shows their capacity."
@@ -84,7 +88,7 @@ def add(session: Session, name: str, folder: str, yes: bool, **options: Any) -> 
 
     For an existing disk, this measures its size again and cancels a pending removal.
     """
-    _apply_change(session, {"node": name, "add": folder, **options}, yes)
+    _apply_change(session, DiskChange(name, add=folder, **options), yes)
 
 
 @command.command("replace")
@@ -104,7 +108,7 @@ def replace(
 
     Omit NEW if the new disk is mounted at the same path.
     """
-    _apply_change(session, {"node": name, "remove": old, "add": new or old, **options}, yes)
+    _apply_change(session, DiskChange(name, add=new or old, remove=old, **options), yes)
 
 
 @command.command("remove")
@@ -117,7 +121,7 @@ def replace(
 @with_cluster
 def remove(session: Session, name: str, folder: str, yes: bool, **options: Any) -> None:
     """Remove a disk. A working disk is drained and then emptied."""
-    _apply_change(session, {"node": name, "remove": folder, **options}, yes)
+    _apply_change(session, DiskChange(name, remove=folder, **options), yes)
 
 
 @command.command("salvage")
@@ -134,43 +138,41 @@ def salvage(session: Session, name: str, folder: str) -> None:
     run_salvage(session, _client_of(session, name), name, folder)
 
 
-def _apply_change(session: Session, change: Json, yes: bool) -> None:
+def _apply_change(session: Session, change: DiskChange, yes: bool) -> None:
     """Show the plan for a disk change, ask for confirmation if it is disruptive, and apply it."""
-    client = _client_of(session, change["node"])
-    response = _send_change(client, {**change, "dry_run": True})
-    plan = response.json()
+    client = _client_of(session, change.node)
+    response = _send_change(client, msgspec.structs.replace(change, dry_run=True))
+    plan = response.value
     click.echo("\n".join(map(escape_control_chars, describe_plan(change, plan))), err=True)
-    if change["dry_run"]:
+    if change.dry_run:
         session.report_result(response, "Nothing was changed.")
         return
-    if plan["removed"] or plan["restarts"] or _is_shrinking(plan):
+    if plan.removed or plan.restarts or _is_shrinking(plan):
         confirm("Continue?", yes)
     message = "The change has begun. `dynamo wait` ends when the data has moved."
-    if plan["removed"] and not plan["is_lost"]:
+    if plan.removed and not plan.is_lost:
         message += " Keep the old disk mounted until it disappears from `dynamo disk list`."
     response = _send_change(client, change)
-    _wait_until_visible(session, change["node"], response.json())
+    _wait_until_visible(session, change.node, response.value)
     session.report_result(response, message)
 
 
-def _wait_until_visible(session: Session, node: str, plan: Json) -> None:
+def _wait_until_visible(session: Session, node: str, plan: DiskPlan) -> None:
     """Return when the cluster's status shows a change, so that `dynamo wait` cannot miss it."""
     client = session.client()
     deadline = session.timing.now() + VISIBLE_TIMEOUT_S
     while session.timing.now() < deadline:
         with suppress(Failure):
             members = [
-                member
-                for member in client.fetch_cluster().json()["members"]
-                if member["name"] == node
+                member for member in client.fetch_cluster().value.members if member.name == node
             ]
             remaining_disks = {
-                disk["name"] for _, disk in list_disks(members) if disk["state"] != "leaving"
+                disk.name for _, disk in list_disks(members) if disk.state != "leaving"
             }
             if (
                 remaining_disks
-                and plan["removed"] not in remaining_disks
-                and plan["added"] in (None, *remaining_disks)
+                and plan.removed not in remaining_disks
+                and plan.added in (None, *remaining_disks)
             ):
                 return
         session.timing.sleep(POLL_S)
@@ -181,20 +183,18 @@ def _wait_until_visible(session: Session, node: str, plan: Json) -> None:
 
 
 def _client_of(session: Session, name: str) -> NodeClient:
-    cluster = session.client().fetch_cluster().json()
+    cluster = session.client().fetch_cluster().value
     node = find_node(cluster, name)
     require_reachable(cluster, name)
     if not is_running(node):
         raise Failure(
             f"{describe_absence(cluster, name)} Start it first; it can run with failed disks."
         )
-    return session.client_of_member(node["api"])
+    return session.client_of_member(node.api)
 
 
-def _send_change(client: NodeClient, change: Json) -> NodeAnswer:
-    response = client.request(
-        "POST", "/v1/disks", body=change, repeat=change["dry_run"], accept=(409,)
-    )
+def _send_change(client: NodeClient, change: DiskChange) -> Answer[DiskPlan]:
+    response = client.call(api.disks.change_disks(change), repeat=change.dry_run, accept=(409,))
     if response.status == 409:
         failure = client.make_failure(response)
         failure.message = re.sub(r'send \{"(\w+)": true\}', _field_to_cli_option, failure.message)
@@ -206,47 +206,46 @@ def _field_to_cli_option(match: re.Match[str]) -> str:
     return f"use --{match[1].replace('_', '-')}"
 
 
-def _is_shrinking(plan: Json) -> bool:
-    old_capacity = plan["room_before"]
-    new_capacity = plan["room_after"]
-    return None not in (old_capacity, new_capacity) and new_capacity < 0.99 * old_capacity
+def _is_shrinking(plan: DiskPlan) -> bool:
+    old_capacity = plan.room_before
+    new_capacity = plan.room_after
+    return new_capacity is not None and new_capacity < 0.99 * (old_capacity or 0)
 
 
-def describe_plan(change: Json, plan: Json) -> Iterator[str]:
+def describe_plan(change: DiskChange, plan: DiskPlan) -> Iterator[str]:
     """Yield a readable description of a `DiskPlan`."""
-    if plan["cancels_removal"]:
-        yield f"This cancels the removal of {change['add']}."
-    if plan["added"]:
-        yield f"{change['add']} is weighted by its size of {render_size(plan['size'])}."
-    if plan["is_lost"]:
-        consequence = plan["loss"] or "Its data is rebuilt from other nodes."
-        yield f"The old disk {change['remove']} is removed without draining. {consequence}"
-    elif plan["removed"]:
-        yield f"{change['remove']} hands over its data."
-    if plan["moved"]:
-        yield f"About {render_size(plan['moved'])} will move."
-    old_capacity = plan["room_before"]
-    new_capacity = plan["room_after"]
-    used_size = render_size(plan["used"])
+    if plan.cancels_removal:
+        yield f"This cancels the removal of {change.add}."
+    if plan.added:
+        yield f"{change.add} is weighted by its size of {render_size(plan.size)}."
+    if plan.is_lost:
+        consequence = plan.loss or "Its data is rebuilt from other nodes."
+        yield f"The old disk {change.remove} is removed without draining. {consequence}"
+    elif plan.removed:
+        yield f"{change.remove} hands over its data."
+    if plan.moved:
+        yield f"About {render_size(plan.moved)} will move."
+    old_capacity = plan.room_before
+    new_capacity = plan.room_after
+    used_size = render_size(plan.used)
     if _is_shrinking(plan):
         yield (
             f"Usable capacity shrinks from {render_size(old_capacity)} to "
             f"{render_size(new_capacity)}. Files use {used_size}."
         )
-    elif None not in (old_capacity, new_capacity) and new_capacity > 1.01 * old_capacity:
+    elif old_capacity is not None and (new_capacity or 0) > 1.01 * old_capacity:
         yield (
             f"Usable capacity grows from {render_size(old_capacity)} to "
             f"{render_size(new_capacity)}."
         )
     elif new_capacity is not None:
         yield (
-            f"Usable capacity stays at {render_size(new_capacity)}. {plan['limited_by']} is "
-            "the limit."
+            f"Usable capacity stays at {render_size(new_capacity)}. {plan.limited_by} is the limit."
         )
-    if plan["warning"]:
-        yield escape_control_chars(plan["warning"])
-    if plan["restarts"]:
+    if plan.warning:
+        yield escape_control_chars(plan.warning)
+    if plan.restarts:
         yield (
-            f"{change['node']} restarts once for this change. Its clients must use another "
+            f"{change.node} restarts once for this change. Its clients must use another "
             "node meanwhile."
         )

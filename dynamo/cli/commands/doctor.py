@@ -1,12 +1,13 @@
 """The subcommand `dynamo doctor`."""
 
-from collections.abc import Mapping
 from email.utils import parsedate_to_datetime
-from typing import Any
 
 import click
 
 from dynamo import __version__
+from dynamo.api.cluster import ClusterJson
+from dynamo.api.problem_reports import BUCKET_NEAR_QUOTA
+from dynamo.api.problems import BaseProblemJson
 from dynamo.cli.health import (
     describe_recovery,
     diagnose,
@@ -30,7 +31,6 @@ from dynamo.client.network_errors import Unreachable
 from dynamo.client.node_client import NodeClient
 from dynamo.common.paths import exists
 from dynamo.text.phrases import escape_control_chars, render_local_time
-from dynamo.text.problem_reports import BUCKET_NEAR_QUOTA
 
 
 @click.command()
@@ -56,7 +56,7 @@ def command(session: Session, conf: str | None, rollback: bool) -> None:
     if session.as_json and rollback:
         raise click.UsageError("--rollback has no JSON. Scripts can read GET /v1/rollback.")
     client = session.client()
-    severities = list[Mapping[str, Any]]()
+    problems = list[BaseProblemJson]()
     if session.as_json:
         click.get_current_context().exit(_print_json(session, client))
     if conf is None and exists(DEFAULT_CONF, if_unknown=False):
@@ -66,9 +66,9 @@ def command(session: Session, conf: str | None, rollback: bool) -> None:
     status = 0
     try:
         response = client.fetch_cluster()
-        cluster = response.json()
+        cluster = response.value
         node_time = parsedate_to_datetime(response.headers["Date"]).timestamp()
-        findings.append(check_clock_skew(cluster["node"], session.timing.wall() - node_time))
+        findings.append(check_clock_skew(cluster.node, session.timing.wall() - node_time))
         diagnosis = diagnose(session, client, cluster)
         problems = diagnosis.messages
         ring_commands: set[str] = set()
@@ -77,11 +77,10 @@ def command(session: Session, conf: str | None, rollback: bool) -> None:
         if not problems:
             click.echo(
                 describe_recovery(cluster)
-                or f"The cluster {escape_control_chars(cluster['cluster'])} is healthy."
+                or f"The cluster {escape_control_chars(cluster.cluster)} is healthy."
             )
         if diagnosis.tolerance:
             print_text(diagnosis.tolerance)
-        severities += problems
         _print_release_notes(session, client, cluster, rollback=rollback)
     except Failure as failure:
         # The cluster's health is unknown, so exit with the status of the failed request.
@@ -97,12 +96,11 @@ def command(session: Session, conf: str | None, rollback: bool) -> None:
         click.echo("\nThis machine:")
     for finding in findings:
         _print_finding(finding)
-    severities += [{"severity": finding.severity} for finding in findings]
-    click.get_current_context().exit(max(status, exit_status(severities)))
+    click.get_current_context().exit(max(status, exit_status([*problems, *findings])))
 
 
 def _print_release_notes(
-    session: Session, client: NodeClient, cluster: Mapping[str, Any], *, rollback: bool
+    session: Session, client: NodeClient, cluster: ClusterJson, *, rollback: bool
 ) -> None:
     """Print what an upgrade or a rollback needs. This does not affect the exit status."""
     if list_older_nodes(cluster):
@@ -129,7 +127,7 @@ def _explain_failure(session: Session, failure: Failure, host: HostReport) -> st
 
 def _print_json(session: Session, client: NodeClient) -> int:
     """Print the problems that one node has gathered, and return the exit status."""
-    cluster = client.fetch_cluster().json()
+    cluster = client.fetch_cluster().value
     verdict = fetch_verdict(session, client, cluster)
     if verdict.response.status != 200:
         raise client.make_failure(verdict.response)
@@ -137,22 +135,22 @@ def _print_json(session: Session, client: NodeClient) -> int:
     return exit_status(verdict.problems)
 
 
-def _print_problem(session: Session, problem: Mapping[str, Any], ring_commands: set[str]) -> None:
+def _print_problem(session: Session, problem: BaseProblemJson, ring_commands: set[str]) -> None:
     """Print a problem. `ring_commands` collects those that were printed: each is run only once."""
-    _print_line(problem["severity"], problem["says"])
-    if problem["means"]:
-        print_text(problem["means"], prefix="      ")
+    _print_line(problem.severity, problem.says)
+    if problem.means:
+        print_text(problem.means, prefix="      ")
     # Quotas are checked only on request, so it is unknown when a bucket came near its own.
-    if problem.get("since") and problem["code"] != BUCKET_NEAR_QUOTA:
-        click.echo(f"      Since {render_local_time(problem['since'], session.timing.wall())}.")
-    for remedy in problem["do"]:
-        if remedy["command"] in ring_commands:
+    if problem.since and problem.code != BUCKET_NEAR_QUOTA:
+        click.echo(f"      Since {render_local_time(problem.since, session.timing.wall())}.")
+    for remedy in problem.do:
+        if remedy.command in ring_commands:
             continue
-        if remedy["command"].startswith("dynamo ring "):
-            ring_commands.add(remedy["command"])
-        print_text(remedy["text"], prefix="      - ")
-        if remedy["command"]:
-            click.echo(f"          {format_remedy_command(session, remedy['command'])}")
+        if remedy.command.startswith("dynamo ring "):
+            ring_commands.add(remedy.command)
+        print_text(remedy.text, prefix="      - ")
+        if remedy.command:
+            click.echo(f"          {format_remedy_command(session, remedy.command)}")
 
 
 def _print_finding(finding: CheckResult) -> None:

@@ -3,10 +3,12 @@
 import json
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
-from typing import Any
 
 import click
 
+from dynamo import api
+from dynamo.api.files import ListedFileJson
+from dynamo.api.versions import ListedVersionJson
 from dynamo.cli.path_lookup import resolve_final_dot, warn_of_unchecked_file
 from dynamo.cli.support.partial_lists import is_partial, note_partial_buckets
 from dynamo.cli.support.path_arguments import (
@@ -48,9 +50,9 @@ def command(session: Session, place: str | None, versions: bool) -> None:
     client = session.client()
     fields: dict[str, int | None] = {}
     if place is None:
-        response = client.request("GET", "/v1/buckets")
-        fields["partial"] = is_partial(client, "/v1/buckets", response)
-        paths = [StoredPath(bucket["name"], "") for bucket in response.json()["buckets"]]
+        response = client.call(api.buckets.list_buckets())
+        fields["partial"] = is_partial(client, response)
+        paths = [StoredPath(bucket.name, "") for bucket in response.value.buckets]
     else:
         paths = [resolve_final_dot(client, parse_path(place))]
     total = Counter[str]()
@@ -64,7 +66,7 @@ def command(session: Session, place: str | None, versions: bool) -> None:
             for entry in list_entries(client, path, versions=versions):
                 usage = _measure_entry(entry)
                 total.update(usage)
-                folder = f"{path.bucket}/" if place is None else _find_subfolder(path, entry["key"])
+                folder = f"{path.bucket}/" if place is None else _find_subfolder(path, entry.key)
                 if folder:
                     folders[folder].update(usage)
                 bar.show(f"{total['files']:,} files")
@@ -118,7 +120,7 @@ def _format_path(path: StoredPath) -> str:
 
 def _list_entries(
     client: NodeClient, path: StoredPath, *, versions: bool
-) -> Iterator[dict[str, Any]]:
+) -> Iterator[ListedFileJson | ListedVersionJson]:
     """Yield the entries of the folder and of the file that have this name."""
     yield from (list_versions if versions else list_folder)(client, path.as_folder())
     if path.is_folder:
@@ -127,7 +129,7 @@ def _list_entries(
         if versions:
             yield from list_file_versions(client, path)
         elif listing := find_file(client, path):
-            yield from listing.json()["objects"]
+            yield from listing.value.objects
     except Failure as failure:
         if failure.is_refusal:
             warn_of_unchecked_file(path)
@@ -137,7 +139,7 @@ def _list_entries(
 
 def _list_unnamed_bucket(
     client: NodeClient, path: StoredPath, *, versions: bool
-) -> Iterator[dict[str, Any]]:
+) -> Iterator[ListedFileJson | ListedVersionJson]:
     """Yield the entries of a bucket that the user has not named, so a refusal must name it."""
     try:
         yield from _list_entries(client, path, versions=versions)
@@ -151,14 +153,15 @@ def _list_unnamed_bucket(
         raise
 
 
-def _measure_entry(entry: Mapping[str, Any]) -> dict[str, int]:
-    if entry.get("deleted"):
+def _measure_entry(entry: ListedFileJson | ListedVersionJson) -> dict[str, int]:
+    if isinstance(entry, ListedFileJson):
+        if entry.unreadable and not entry.etag:  # Otherwise the size is known.
+            return {"files": 1, "unreadable": 1}
+        return {"files": 1, "bytes": entry.size, "conflicted": int(entry.versions > 1)}
+    if entry.deleted:
         return {"delete_markers": 1}
-    if entry.get("unreadable") and not entry.get("etag"):  # Otherwise the size is known.
-        return {"files": 1, "unreadable": 1}
-    if not entry.get("latest", True):
-        return {"old_versions": 1, "old_bytes": entry["size"]}
-    return {"files": 1, "bytes": entry["size"], "conflicted": int(entry.get("versions", 1) > 1)}
+    size = entry.size or 0
+    return {"files": 1, "bytes": size} if entry.latest else {"old_versions": 1, "old_bytes": size}
 
 
 def _find_subfolder(path: StoredPath, key: str) -> str:

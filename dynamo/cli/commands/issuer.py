@@ -5,14 +5,16 @@ from typing import Any, BinaryIO
 
 import click
 
-from dynamo.cli.keys.key_lookup import Json, fetch_keys
+from dynamo import api
+from dynamo.api.issuers import IssuerJson
+from dynamo.cli.keys.key_lookup import fetch_keys
 from dynamo.cli.support.command_aliases import AliasGroup
 from dynamo.cli.support.option_types import DURATION
 from dynamo.cli.support.session import Session, confirm, warn, with_cluster, with_yes_option
 from dynamo.cli.support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.login import FILE_BYTES_MAX, read_ca
-from dynamo.client.node_client import NodeClient, quote_segment
+from dynamo.client.node_client import NodeClient
 from dynamo.features.old_formats.subjects import is_subject_with_name
 from dynamo.text.decoding import decode_text
 from dynamo.text.phrases import (
@@ -39,8 +41,8 @@ def _read_file(ctx: click.Context, param: click.Parameter, file: BinaryIO | None
 _FILE: dict[str, Any] = {"type": click.File("rb"), "callback": _read_file, "metavar": "FILE"}
 
 
-def fetch_issuers(client: NodeClient) -> list[Json]:
-    issuers: list[Json] = client.request("GET", "/v1/issuers").json()["issuers"]
+def fetch_issuers(client: NodeClient) -> list[IssuerJson]:
+    issuers: list[IssuerJson] = client.call(api.issuers.list_issuers()).value.issuers
     return issuers
 
 
@@ -77,16 +79,18 @@ def add(session: Session, name: str, url: str, ca: str | None, **options: Any) -
     URL must equal the claim `iss` of its tokens. Give --audience, --client-id, or both. --audience
     and --scope can be repeated. Nobody gains access until you run `dynamo key trust`.
     """
-    body = {field: value for field, value in options.items() if value or value is False}
-    body |= {"url": url, "ca": read_ca(ca) if ca else ""}
+    fields: dict[str, Any] = {
+        field: value for field, value in options.items() if value or value is False
+    }
+    body = api.issuers.NewIssuer(url, ca=read_ca(ca) if ca else "", **fields)
     client = session.client()
     issuers = fetch_issuers(client)
-    response = client.request("PUT", f"/v1/issuers/{quote_segment(name)}", body=body)
-    was_limited = any(issuer["name"] == name and issuer["max_session"] for issuer in issuers)
-    if was_limited and "max_session" not in body:
+    response = client.call(api.issuers.put_issuer(name, body))
+    was_limited = any(issuer.name == name and issuer.max_session for issuer in issuers)
+    if was_limited and not body.max_session:
         warn("Its sessions are no longer shortened. To keep that, repeat this with --max-session.")
     message = f"To grant access, run:  dynamo key trust KEY --issuer {name} --claim sub=SUBJECT"
-    if rules := response.json()["rules"]:
+    if rules := response.value.rules:
         message = (
             f"The issuer {name} was updated, and keeps {format_count(len(rules), 'trust rule')}."
         )
@@ -98,32 +102,32 @@ def add(session: Session, name: str, url: str, ca: str | None, **options: Any) -
 def list_issuers(session: Session) -> None:
     """List the issuers and their trust rules."""
     client = session.client()
-    response = client.request("GET", "/v1/issuers")
-    issuers = response.json()["issuers"]
+    response = client.call(api.issuers.list_issuers())
+    issuers = response.value.issuers
     if session.as_json or not issuers:
         advice = "There are no issuers. Add one with `dynamo issuer add`."
         session.report_result(response, "" if issuers else advice)
         return
     rows = [
         (
-            issuer["name"],
-            issuer["url"],
-            ", ".join(issuer["audiences"]) or MISSING,
-            issuer["client_id"] or MISSING,
+            issuer.name,
+            issuer.url,
+            ", ".join(issuer.audiences) or MISSING,
+            issuer.client_id or MISSING,
         )
         for issuer in issuers
     ]
     print_table(("NAME", "URL", "AUDIENCES", "CLIENT"), rows)
-    keys = {key["id"]: format_access_key(key["id"], key["name"]) for key in fetch_keys(client)}
+    keys = {key.id: format_access_key(key.id, key.name) for key in fetch_keys(client)}
     rules = [
         (
-            rule["id"],
-            issuer["name"],
-            keys.get(rule["key_id"], rule["key_id"] or "the admin"),
-            " and ".join(map("=".join, rule["claims"].items())),
+            rule.id,
+            issuer.name,
+            keys.get(rule.key_id, rule.key_id) if rule.key_id else "the admin",
+            " and ".join(map("=".join, rule.claims.items())),
         )
         for issuer in issuers
-        for rule in issuer["rules"]
+        for rule in issuer.rules
     ]
     if rules:
         click.echo()
@@ -142,10 +146,8 @@ def log_out(session: Session, name: str, subject: str) -> None:
     subject begins with a hyphen, put `--` before it.
     """
     client = session.client()
-    response = client.request(
-        "POST", f"/v1/issuers/{quote_segment(name)}/logout", body={"subject": subject}
-    )
-    key_ids = response.json()["keys"]
+    response = client.call(api.issuers.log_out_person(name, api.issuers.Logout(subject=subject)))
+    key_ids = response.value.keys
     message = f"Any sessions of the subject {subject!r} at {name} have ended. "
     if key_ids:
         message += "They may know the secrets of these keys, so rotate or remove them."
@@ -154,16 +156,16 @@ def log_out(session: Session, name: str, subject: str) -> None:
     session.report_result(response, message)
     if not key_ids:
         _warn_of_unknown_subject(client, name, subject)
-    for skipped_issuer in response.json()["skipped_issuers"]:
+    for skipped_issuer in response.value.skipped_issuers:
         warn(
             f"The issuer {skipped_issuer} was skipped. It has the same URL, but no signing key "
             "is known to be the same. If it has the same users, run:  dynamo issuer logout "
             f"{skipped_issuer} {'-- ' if subject.startswith('-') else ''}{shlex.quote(subject)}"
         )
-    if key_ids and response.json()["skipped_issuers"]:
+    if key_ids and response.value.skipped_issuers:
         warn("Keys record only the issuer's URL, so some may be of a namesake at a skipped issuer.")
     if key_ids and not session.as_json:
-        rows = [(key["name"], key["id"]) for key in fetch_keys(client) if key["id"] in key_ids]
+        rows = [(key.name, key.id) for key in fetch_keys(client) if key.id in key_ids]
         print_table(("NAME", "ID"), rows)
 
 
@@ -174,17 +176,17 @@ def _warn_of_unknown_subject(client: NodeClient, name: str, subject: str) -> Non
         f"SUBJECT at {name} (NAME):  dynamo audit --issuer {name}"
     )
     try:
-        urls = {issuer["name"]: issuer["url"] for issuer in fetch_issuers(client)}
-        query = {"key": subject, "issuer": urls.get(name, name)}
-        page = client.request("GET", "/v1/audit", query).json()
+        urls = {issuer.name: issuer.url for issuer in fetch_issuers(client)}
+        query: api.audit.AuditPageQuery = {"key": subject, "issuer": urls.get(name, name)}
+        page = client.call(api.audit.search_audit_log(query)).value
     except Failure as failure:
         warn(f"It is unknown whether {subject!r} has ever logged in. {failure.message} {advice}")
         return
-    subjects = {entry.get("subject", "") for entry in page["entries"]}
+    subjects = {entry.subject for entry in page.entries}
     if any(text == subject or is_subject_with_name(text, subject) for text in subjects):
         return
-    if losses := [*page["silent"], *page["gaps"]]:
-        nodes = render_names(sorted({loss["node"] for loss in losses}))
+    if names := {each.node for each in page.silent} | {gap.node for gap in page.gaps}:
+        nodes = render_names(sorted(names))
         warn(
             f"It is unknown whether {subject!r} has ever logged in, because the audit entries of "
             f"{nodes} are missing. The logout holds in any case. {advice}"
@@ -203,10 +205,10 @@ def _warn_of_unknown_subject(client: NodeClient, name: str, subject: str) -> Non
 def remove(session: Session, name: str, yes: bool) -> None:
     """Remove an issuer and its trust rules, and end their sessions."""
     client = session.client()
-    issuer = next((issuer for issuer in fetch_issuers(client) if issuer["name"] == name), None)
+    issuer = next((issuer for issuer in fetch_issuers(client) if issuer.name == name), None)
     if issuer is None:
         raise Failure(f"There is no issuer {escape_control_chars(name)}.", EXIT_NOT_FOUND)
-    if issuer["rules"]:
-        rule_count = format_count(len(issuer["rules"]), "trust rule")
+    if issuer.rules:
+        rule_count = format_count(len(issuer.rules), "trust rule")
         confirm(f"Remove the issuer {name} with {rule_count}, and end its sessions?", yes)
-    client.request("DELETE", f"/v1/issuers/{quote_segment(name)}")
+    client.call(api.issuers.delete_issuer(name))

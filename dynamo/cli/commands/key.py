@@ -6,14 +6,16 @@ import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, cast
 
 import click
+from msgspec.structs import replace
 
+from dynamo import api
+from dynamo.api.keys import KeyJson, LastUseJson, MadeKeyJson, RightName
 from dynamo.cli.keys.key_import import import_keys
 from dynamo.cli.keys.key_lookup import (
     ALL,
-    Json,
     describe_grants,
     fetch_keys,
     find_key,
@@ -24,7 +26,6 @@ from dynamo.cli.keys.service_account_rules import (
     append_account,
     format_accounts,
     list_service_accounts,
-    read_service_account,
 )
 from dynamo.cli.keys.service_accounts import (
     warn_of_accounts,
@@ -33,12 +34,13 @@ from dynamo.cli.keys.service_accounts import (
 )
 from dynamo.cli.support.command_aliases import AliasGroup
 from dynamo.cli.support.option_types import DURATION, warn_of_ambiguous_point
+from dynamo.cli.support.originals import Originals
 from dynamo.cli.support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli.support.session import Session, confirm, warn, with_cluster, with_yes_option
 from dynamo.cli.support.terminal import print_table
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.login import read_login, read_piped_line, store_login
-from dynamo.client.node_client import NodeClient, quote_segment
+from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.features.access.rules.grant_review import (
     explain_raw_prefix,
@@ -47,6 +49,7 @@ from dynamo.features.access.rules.grant_review import (
 )
 from dynamo.text.keys import join_id_and_secret
 from dynamo.text.phrases import (
+    MISSING,
     escape_control_chars,
     iso_to_epoch_seconds,
     render_duration,
@@ -67,7 +70,7 @@ _OPEN_ACCESS_NOTE = (
     "nodes."
 )
 
-_Grant = tuple[StoredPath, str]
+_Grant = tuple[StoredPath, RightName]
 
 
 def with_grant_options(callback: Callable[..., Any]) -> Callable[..., Any]:
@@ -167,30 +170,29 @@ def make(
     """Create an access key and print it. NAME is a display name."""
     expires_at = None if expires is None else _read_expiry(expires, session.timing.wall())
     client = session.client()
+    original = Originals(client, is_needed=session.as_json)
     grants = list(_read_grants(rights))
     _check_new_key(client, name, key_id, grants, raw_prefix)
-    body: dict[str, Any] = {"name": name, "create_buckets": create_buckets}
-    options: dict[str, Any] = {"email": email or None, "expires": expires_at, "secret": secret}
-    options["observe"] = observe or None
-    body |= {field: value for field, value in options.items() if value is not None}
-    if key_id is not None:
-        body |= {"id": key_id, "reuse_id": reuse_id}
-    # A retry could create a second key.
-    new_key = client.request("POST", "/v1/keys", body=body, repeat=False).json()
-    quoted_id = shlex.quote(new_key["id"])
+    body = api.keys.NewKeyJson(
+        name, expires_at, create_buckets, observe, email or "", key_id, secret, reuse_id=reuse_id
+    )
+    response = client.call(api.keys.create_key(body), repeat=False)
+    new_key = response.value
+    quoted_id = shlex.quote(new_key.id)
     try:
-        _add_grants(client, new_key["id"], grants, raw_prefix)
-        if observe and not new_key["observe"]:  # The key existed, with this ID and secret.
-            _set_observe(client, new_key["id"], observe=True)
+        _add_grants(client, new_key.id, grants, raw_prefix)
+        if observe and not new_key.observe:  # The key existed, with this ID and secret.
+            _set_observe(client, new_key.id, observe=True)
     except Failure as failure:
         advice = f"The key is not usable. `dynamo key rm {quoted_id}` removes it."
         if secret is not None:
             advice = "The key lacks permissions. Run this command again."
         raise Failure(f"{failure.message} {advice}", failure.exit_code, failure.code) from None
     if session.as_json:
+        document = response.json()
         with suppress(Failure):  # The secret must be shown in any case.
-            new_key |= find_key(client, new_key["id"])
-        click.echo(json.dumps(new_key, ensure_ascii=False))
+            document |= original(find_key(client, new_key.id))
+        click.echo(json.dumps(document, ensure_ascii=False))
     else:
         _print_key(new_key, is_user_supplied=secret is not None)
     if not session.login.has_credentials:
@@ -201,7 +203,7 @@ def make(
 
 
 def _set_observe(client: NodeClient, key_id: str, *, observe: bool) -> None:
-    client.request("PUT", f"/v1/keys/{quote_segment(key_id)}/observe", body={"observe": observe})
+    client.call(api.keys.set_key_observe(key_id, api.keys.KeyObserveJson(observe=observe)))
 
 
 def _suggest_permissions(quoted_id: str) -> None:
@@ -220,11 +222,11 @@ def _check_new_key(
     """Raise `Failure` if a grant would be refused. Warn if another key has this name."""
     for path, _ in grants:
         if path.bucket != ALL:
-            client.request("GET", f"/v1/buckets/{quote_segment(path.bucket)}")
+            client.call(api.buckets.get_bucket(path.bucket))
     keys = fetch_keys(client)
     if not raw_prefix:
-        _require_folders(grants, next((key for key in keys if key["id"] == key_id), {}))
-    namesake_ids = [key["id"] for key in keys if key["name"] == name and key["id"] != key_id]
+        _require_folders(grants, next((key for key in keys if key.id == key_id), None))
+    namesake_ids = [key.id for key in keys if key.name == name and key.id != key_id]
     if name and namesake_ids:
         click.echo(
             f"The name {escape_control_chars(name)} is also used by "
@@ -234,16 +236,16 @@ def _check_new_key(
         )
 
 
-def _print_key(key: Json, *, is_user_supplied: bool) -> None:
+def _print_key(key: MadeKeyJson, *, is_user_supplied: bool) -> None:
     """Print a key. A user-supplied secret is omitted, to keep it out of logs."""
     if is_user_supplied:
-        template = escape_control_chars(join_id_and_secret(key["id"], "SECRET"))
+        template = escape_control_chars(join_id_and_secret(key.id, "SECRET"))
         click.echo(
             f"The key is ready. Pass it to `dynamo login` or DYNAMO_KEY as {template}.", err=True
         )
         return
-    click.echo(join_id_and_secret(key["id"], key["secret"]))
-    dot_hint = " In the ID, %2E stands for a dot." if "." in key["id"] else ""
+    click.echo(join_id_and_secret(key.id, key.secret))
+    dot_hint = " In the ID, %2E stands for a dot." if "." in key.id else ""
     click.echo(
         "Store this key now, because it is shown only once. Pass the whole value to `dynamo "
         "login` or DYNAMO_KEY. For S3, the part before the dot is the access key ID, and the "
@@ -275,11 +277,10 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
     expiry = f"after {render_duration(overlap)}" if overlap else "immediately"
     if not overlap:
         confirm(f"Rotate the key {_name_and_id(access_key)}? Its old secret expires {expiry}.", yes)
-    body = {"secret": secret, "overlap": overlap or 0}
+    body = api.keys.KeyRotationJson(secret, overlap or 0)
     # A retry would rotate again, and invalidate the secret that clients still use.
-    path = f"/v1/keys/{quote_segment(access_key['id'])}/rotate"
     try:
-        response = client.request("POST", path, body=body, repeat=False)
+        response = client.call(api.keys.rotate_key(access_key.id, body), repeat=False)
     except Failure as failure:
         if failure.is_outcome_unknown and overlap:
             failure.add_advice(
@@ -287,20 +288,20 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
                 "To avoid an outage, move its clients to a new key from `dynamo key make`."
             )
         raise
-    new_key = response.json()
+    new_key = response.value
     saved_login = read_login()
     if session.as_json:
         session.print_response(response)
     else:
         _print_key(new_key, is_user_supplied=secret is not None)
         click.echo(f"The old secret expires {expiry}.", err=True)
-    accounts = list_service_accounts(keys, access_key["id"])
+    accounts = list_service_accounts(keys, access_key.id)
     advice = "If those may have leaked too, rotate each of them."
-    warn_of_accounts(session, access_key["id"], accounts, "keep their secrets", advice)
+    warn_of_accounts(session, access_key.id, accounts, "keep their secrets", advice)
     if saved_login == session.login and saved_login.key.startswith(
-        join_id_and_secret(new_key["id"], "")
+        join_id_and_secret(new_key.id, "")
     ):
-        store_login(saved_login._replace(key=join_id_and_secret(new_key["id"], new_key["secret"])))
+        store_login(saved_login._replace(key=join_id_and_secret(new_key.id, new_key.secret)))
         click.echo("Your saved login now uses the new secret.", err=True)
 
 
@@ -321,9 +322,9 @@ def allow(
     if not raw_prefix:
         _require_folders(grants, access_key)
     if observe:
-        _set_observe(client, access_key["id"], observe=True)
-    _add_grants(client, access_key["id"], grants, raw_prefix)
-    if access_key.get("policy"):
+        _set_observe(client, access_key.id, observe=True)
+    _add_grants(client, access_key.id, grants, raw_prefix)
+    if access_key.policy:
         click.echo("The key's policy may still deny access. See `dynamo key check`.", err=True)
 
 
@@ -347,19 +348,22 @@ def disallow(
     path = None if place is None else parse_path(place)
     client = session.client()
     keys = fetch_keys(client)
-    key_id = select_key(keys, key)["id"]
+    key_id = select_key(keys, key).id
     accounts = list_service_accounts(keys, key_id)
-    for grantee_id in (key_id, *(account["id"] for account in accounts if includes_accounts)):
+    for grantee_id in (key_id, *(account.id for account in accounts if includes_accounts)):
         if observe:
             _set_observe(client, grantee_id, observe=False)
         if path is not None:
-            query = {"prefix": path.key} if path.key else None
-            client.request("DELETE", _grants_path(client, path.bucket, grantee_id), query)
+            query: api.keys.GrantFilter = {"prefix": path.key} if path.key else {}
+            if _means_all_buckets(client, path.bucket):
+                client.call(api.keys.take_rights_in_all(grantee_id, query))
+            else:
+                client.call(api.keys.take_rights(path.bucket, grantee_id, query))
     if path is None:
         return
     access_key = find_key(client, key_id)
     _report_remaining_grants(client, access_key, path.bucket)
-    if access_key.get("policy"):
+    if access_key.policy:
         click.echo("The key's policy may still allow access. See `dynamo key check`.", err=True)
     if includes_accounts:
         state = "may still have access through their policies or other grants"
@@ -368,19 +372,18 @@ def disallow(
         warn_of_accounts(session, key_id, accounts, "keep their permissions")
 
 
-def _report_remaining_grants(client: NodeClient, key: Json, bucket: str) -> None:
+def _report_remaining_grants(client: NodeClient, key: KeyJson, bucket: str) -> None:
     """A mistyped prefix removes nothing, and nothing removes the ownership of a bucket."""
-    grants = [right for right in key["rights"] if right["bucket"] == bucket]
-    path = f"/v1/buckets/{quote_segment(bucket)}/keys"
-    if grants and client.request("GET", path).json()["owner"] == key["id"]:
+    grants = [right for right in key.rights if right.bucket == bucket]
+    if grants and client.call(api.keys.list_rights(bucket)).value.owner == key.id:
         warn(
             f"The key still has full access to {escape_control_chars(bucket)}, because it owns the "
             "bucket. A key owns the buckets that it has created, and the first key also those of "
             "the admin token. To end its access, give its clients another key, and run `dynamo "
-            f"key rm {escape_control_chars(shlex.quote(key['id']))}`."
+            f"key rm {escape_control_chars(shlex.quote(key.id))}`."
         )
     elif rights := ", ".join(
-        describe_grants({**key, "rights": grants, "create_buckets": False, "observe": False})
+        describe_grants(replace(key, rights=grants, create_buckets=False, observe=False))
     ):
         click.echo(
             f"The key still has these grants in the bucket: {escape_control_chars(rights)}",
@@ -402,7 +405,7 @@ def revoke(session: Session, key: str, includes_accounts: bool, yes: bool) -> No
     client = session.client()
     keys = fetch_keys(client)
     accounts = list_service_accounts(keys, key)
-    is_revoked_user = bool(accounts) and all(other["id"] != key for other in keys)
+    is_revoked_user = bool(accounts) and all(other.id != key for other in keys)
     if is_revoked_user and includes_accounts:
         confirm(f"Revoke {_name_accounts(key, accounts)}? Their clients will lose access.", yes)
         _revoke_keys(session, client, accounts)
@@ -410,7 +413,7 @@ def revoke(session: Session, key: str, includes_accounts: bool, yes: bool) -> No
     if is_revoked_user:
         warn_of_valid_accounts(session, key, accounts)
     access_key = select_key(keys, key)
-    user = access_key["id"]
+    user = access_key.id
     accounts = list_service_accounts(keys, user)
     subject = f"the key {_name_and_id(access_key)}? Its"
     if accounts and includes_accounts:
@@ -425,24 +428,24 @@ def revoke(session: Session, key: str, includes_accounts: bool, yes: bool) -> No
         warn_of_valid_accounts(session, user, accounts)
 
 
-def _name_accounts(user: str, accounts: list[Json]) -> str:
+def _name_accounts(user: str, accounts: list[KeyJson]) -> str:
     return escape_control_chars(f"the service accounts of {user}: {format_accounts(accounts)}")
 
 
-def _revoke_keys(session: Session, client: NodeClient, keys: list[Json]) -> None:
+def _revoke_keys(session: Session, client: NodeClient, keys: list[KeyJson]) -> None:
     """Revoke keys in their order, and report the response for the last one."""
     for key in keys:
         # The key existed a moment ago, so a 404 means that an earlier attempt revoked it.
-        response = client.request("DELETE", f"/v1/keys/{quote_segment(key['id'])}", accept=(404,))
-    revocation = response.json()
+        response = client.call(api.keys.revoke_key(key.id), accept=(404,))
+    revocation = response.value if response.status == 200 else None
     message = ""
-    if response.status == 200:
-        members = revocation["known_to"]
+    if revocation:
+        members = revocation.known_to
         verb = "rejects" if len(members) == 1 else "reject"
         message = f"{render_names(members)} {verb} the key{'s' * (len(keys) > 1)} from now on."
-    if revocation.get("unknown_to"):
+    if revocation and revocation.unknown_to:
         message += (
-            f" {render_names(revocation['unknown_to'])} cannot be reached, and will apply the "
+            f" {render_names(revocation.unknown_to)} cannot be reached, and will apply the "
             "revocation later."
         )
     session.report_result(response, message)
@@ -456,55 +459,55 @@ def list_keys(session: Session) -> None:
     "not since" means that earlier records are incomplete, for example because a node has crashed
     or left. "unknown" means that a node's record is missing now.
     """
-    response = session.client().request("GET", "/v1/keys")
+    response = session.client().call(api.keys.list_keys())
     if session.as_json:
         session.print_response(response)
         return
-    listing = response.json()
-    keys = listing["keys"]
+    listing = response.value
+    keys = listing.keys
     if not keys:
         click.echo("There are no keys. Create one with `dynamo key make NAME`.", err=True)
         return
     now = session.timing.wall()
     rows = [
         (
-            key["name"],
-            key["id"],
-            "never" if key["expires"] is None else render_local_time(key["expires"], now),
-            _describe_last_use(key["last_use"], now),
-            append_account(_summarize_permissions(key), read_service_account(key)),
+            key.name,
+            key.id,
+            "never" if key.expires is None else render_local_time(key.expires, now),
+            _describe_last_use(key.last_use, now) if key.last_use else MISSING,
+            append_account(_summarize_permissions(key), key.service_account),
         )
         for key in keys
     ]
     print_table(("NAME", "ID", "EXPIRES", "LAST USED", "PERMISSIONS"), rows, wrapped="PERMISSIONS")
-    reasons = {member["node"]: member["why"] for member in listing["silent"]}
+    reasons = {member.node: member.why for member in listing.silent}
     for reason in dict.fromkeys(reasons.values()):
         nodes = render_names([node for node in reasons if reasons[node] == reason])
         warn(escape_control_chars(f"The uses of keys through {nodes} are unknown ({reason})."))
 
 
-def _describe_last_use(last_use: Json, now: float) -> str:
+def _describe_last_use(last_use: LastUseJson, now: float) -> str:
     """Return a text such as "today 15:00-16:00", or "not since today 15:37"."""
     hour = ""
-    if (start := iso_to_epoch_seconds(last_use["hour"])) is not None:
+    if (start := iso_to_epoch_seconds(last_use.hour)) is not None:
         end = datetime.fromtimestamp(start + 3600)
-        hour = f"{render_local_time(last_use['hour'], now)}-{end:%H:%M}"
-    if last_use["status"] == "used":
+        hour = f"{render_local_time(last_use.hour, now)}-{end:%H:%M}"
+    if last_use.status == "used":
         return hour
-    if last_use["status"] == "never":
+    if last_use.status == "never":
         return "never"
     text = "unknown"
-    if last_use["status"] == "not_since":
-        text = f"not since {render_local_time(last_use['unused_since'], now)}"
+    if last_use.status == "not_since":
+        text = f"not since {render_local_time(last_use.unused_since, now)}"
     return f"{text} (used {hour})" if hour else text
 
 
-def _summarize_permissions(key: Json) -> str:
-    if key["disabled"]:
+def _summarize_permissions(key: KeyJson) -> str:
+    if key.disabled:
         return "disabled"
-    documents = key["policy"]["documents"] if key["policy"] else ()
+    documents = key.policy.documents if key.policy else ()
     policies = [f"policy {name}".strip() for name in documents]
-    if key["policy"] and key["policy"]["session"]:
+    if key.policy and key.policy.session:
         policies.append("limited by a session policy")
     return ", ".join((*describe_grants(key), *policies)) or "none"
 
@@ -518,15 +521,15 @@ def _read_grants(rights: Mapping[str, Iterable[str]]) -> Iterable[_Grant]:
                 raise click.UsageError(
                     f"Ownership applies to a whole bucket. Use --owner {path.bucket}."
                 )
-            yield path, right
+            yield path, cast("RightName", right)
 
 
-def _require_folders(grants: list[_Grant], key: Json) -> None:
+def _require_folders(grants: list[_Grant], key: KeyJson | None) -> None:
     """Refuse a raw prefix that the key lacks, as the node would, but before any change."""
-    old_grants = {
-        (grant.get("bucket", ALL), grant["prefix"], grant["right"])
-        for grant in (*key.get("rights", ()), *key.get("in_all_buckets", ()))
-    }
+    old_grants = set()
+    if key is not None:
+        old_grants = {(grant.bucket, grant.prefix, grant.right) for grant in key.rights}
+        old_grants |= {(ALL, grant.prefix, grant.right) for grant in key.in_all_buckets}
     for path, right in grants:
         if is_raw_prefix(path.key) and (path.bucket, path.key, right) not in old_grants:
             reason = explain_raw_prefix(path.bucket, path.key, "add --raw-prefix")
@@ -536,21 +539,20 @@ def _require_folders(grants: list[_Grant], key: Json) -> None:
 
 def _add_grants(client: NodeClient, key_id: str, grants: list[_Grant], raw_prefix: bool) -> None:
     for target, right in grants:
-        path = _grants_path(client, target.bucket, key_id)
-        body: dict[str, Any] = {"right": right, "prefix": target.key or None}
-        if raw_prefix and is_raw_prefix(target.key):
-            body["raw_prefix"] = True
-        client.request("PUT", path, body=body)
+        is_raw = raw_prefix and is_raw_prefix(target.key)
+        body = api.keys.NewRightJson(right, target.key or None, is_raw)
+        if _means_all_buckets(client, target.bucket):
+            client.call(api.keys.give_right_in_all(key_id, body))
+        else:
+            client.call(api.keys.give_right(target.bucket, key_id, body))
         for warning in list_grant_warnings(target.bucket, target.key):
             warn(escape_control_chars(warning.message))
 
 
-def _grants_path(client: NodeClient, bucket: str, key_id: str) -> str:
-    path = f"/v1/buckets/{quote_segment(bucket)}"
-    if bucket == ALL and client.request("GET", path, accept=(404,)).status == 404:
-        return f"/v1/keys/{quote_segment(key_id)}/rights"
-    return f"{path}/keys/{quote_segment(key_id)}"
+def _means_all_buckets(client: NodeClient, bucket: str) -> bool:
+    """Return True for `*`, unless a bucket has that name."""
+    return bucket == ALL and client.call(api.buckets.get_bucket(ALL), accept=(404,)).status == 404
 
 
-def _name_and_id(key: Json) -> str:
-    return f"{escape_control_chars(key['name'])} ({key['id']})" if key["name"] else str(key["id"])
+def _name_and_id(key: KeyJson) -> str:
+    return f"{escape_control_chars(key.name)} ({key.id})" if key.name else str(key.id)

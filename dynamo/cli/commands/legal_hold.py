@@ -2,6 +2,7 @@
 
 import click
 
+from dynamo.api.locks import VersionLegalHold
 from dynamo.cli.locks.folder_job import (
     FolderJob,
     FolderOptions,
@@ -39,10 +40,10 @@ def command(
         FolderJob(session, parse_path(file), "legal-hold", options).run(change)
         return
     route = LockRoute(session.client(), "legal-hold", parse_locked_file(file), version)
-    response = route.request("GET") if change is None else route.request("PUT", change.body)
+    response = route.send(change)
     if session.as_json:
         session.print_response(response)
         return
-    hold = response.json()
-    description = describe_lock("legal-hold", hold["legal_hold"], session.timing.wall())
-    click.echo(f"Version {hold['version']}: {description}.")
+    hold: VersionLegalHold = response.value
+    description = describe_lock("legal-hold", hold.legal_hold, session.timing.wall())
+    click.echo(f"Version {hold.version}: {description}.")

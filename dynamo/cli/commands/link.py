@@ -1,7 +1,11 @@
 """The subcommand `dynamo link`, which prints a presigned URL."""
 
+from typing import Any
+
 import click
 
+from dynamo import api
+from dynamo.api.access import NewLinkJson
 from dynamo.cli.support.option_types import DURATION, SIZE
 from dynamo.cli.support.path_arguments import STORED_PATH, is_file, parse_file_path
 from dynamo.cli.support.public_names import warn_if_internal
@@ -37,9 +41,7 @@ from dynamo.text.phrases import escape_control_chars, render_local_time
     help="The address at which others reach the REST API, such as https://files.example.com.",
 )
 @with_cluster
-def command(
-    session: Session, place: str, seconds: int, upload: bool, **options: str | int | None
-) -> None:
+def command(session: Session, place: str, seconds: int, upload: bool, **options: Any) -> None:
     """Print a presigned URL for one file."""
     if seconds > LINK_S_MAX:
         raise Failure(
@@ -53,30 +55,24 @@ def command(
     if not upload and ("content_type" in fields or "max_bytes" in fields):
         raise click.UsageError("--content-type and --max need --upload.")
     file = parse_file_path(place)
-    body = {
-        "bucket": file.bucket,
-        "key": file.key,
-        "method": "PUT" if upload else "GET",
-        "seconds": seconds,
-        **fields,
-    }
+    body = NewLinkJson(*file, method="PUT" if upload else "GET", seconds=seconds, **fields)
     client = session.client()
-    response = client.request("POST", "/v1/links", body=body)
+    response = client.call(api.access.create_link(body))
     if session.as_json:
         session.print_response(response)
     else:
-        link = response.json()
-        click.echo(link["url"])
+        link = response.value
+        click.echo(link.url)
         if "public_url" not in fields:
-            warn_if_internal(link["url"], "give their URL with --node")
-        if "warning" in link:
-            warn(escape_control_chars(link["warning"]))
-        if link["until"] is None:
+            warn_if_internal(link.url, "give their URL with --node")
+        if link.warning:
+            warn(escape_control_chars(link.warning))
+        if link.until is None:
             click.echo("The URL is valid as long as `access` is open.", err=True)
             if "content_type" in fields or "max_bytes" in fields:
                 warn("Without access keys, the URL is not signed. Anyone can remove its limits.")
         else:
-            expiry = render_local_time(link["until"], session.timing.wall())
+            expiry = render_local_time(link.until, session.timing.wall())
             click.echo(f"The URL is valid until {expiry}.", err=True)
     if not upload and not is_file(client, file):
         click.echo(f"Warning: {file} does not exist yet, so the URL returns an error.", err=True)

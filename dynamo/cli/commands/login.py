@@ -5,6 +5,7 @@ from contextlib import suppress
 
 import click
 
+from dynamo import api
 from dynamo.cli.support.session import Session
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.login import (
@@ -100,13 +101,13 @@ def _is_access_key(session: Session, login: Login) -> bool:
     if login.key.startswith("DK"):
         return True
     client = NodeClient(NodeList(login.node, None), session.timing, login)
-    return bool(client.request("GET", "/v1/access").json()["client"] != "admin")
+    return bool(client.call(api.access.get_access()).value.client != "admin")
 
 
 def _is_observer(session: Session, login: Login) -> bool:
     client = NodeClient(NodeList(login.node, None), session.timing, login)
     with suppress(Failure):  # The login is stored in any case.
-        return bool(client.request("GET", "/v1/access").json().get("may_observe"))
+        return bool(client.call(api.access.get_access()).value.may_observe)
     return False
 
 
@@ -115,25 +116,25 @@ def _escape_key_id(session: Session, login: Login) -> str:
     if login.key.count(".") < 2:
         return login.key
     client = NodeClient(NodeList(login.node, None), session.timing, login._replace(admin_token=""))
-    key = client.request("GET", "/v1/access").json()["key"]
-    if key is None or not login.key.startswith(f"{key['id']}."):
+    key = client.call(api.access.get_access()).value.key
+    if key is None or not login.key.startswith(f"{key.id}."):
         return login.key
-    return join_id_and_secret(key["id"], login.key[len(key["id"]) + 1 :])
+    return join_id_and_secret(key.id, login.key[len(key.id) + 1 :])
 
 
 def _verify_credentials(session: Session, login: Login) -> None:
     """Raise `Failure` if the node does not accept one of the credentials."""
-    for path, single_login in (
-        ("/v1/buckets", login._replace(admin_token="")),
-        ("/v1/cluster", login._replace(key="")),
+    for route, single_login in (
+        (api.buckets.list_buckets, login._replace(admin_token="")),
+        (api.cluster.get_cluster, login._replace(key="")),
     ):
         if not single_login.has_credentials:
             continue
-        if not single_login.credentials(login.node, path):
+        if not single_login.credentials(login.node, route.path):
             raise Failure(f"The secret would be sent unencrypted to {login.node}. Use https.")
         client = NodeClient(NodeList(login.node, None), session.timing, single_login)
         try:
-            client.request("GET", path)
+            client.request(route.method, route.path)
         except Failure as failure:
             # The policy of a valid key may deny listing buckets.
             if not (single_login.key and failure.is_refusal and _is_known_key(client)):
@@ -141,4 +142,4 @@ def _verify_credentials(session: Session, login: Login) -> None:
 
 
 def _is_known_key(client: NodeClient) -> bool:
-    return bool(client.request("GET", "/v1/access").json()["client"] == "key")
+    return bool(client.call(api.access.get_access()).value.client == "key")

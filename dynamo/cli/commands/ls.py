@@ -1,9 +1,8 @@
 """The subcommand `dynamo ls`."""
 
-from typing import Any
-
 import click
 
+from dynamo.api.files import FilePageJson, ListedFileJson
 from dynamo.cli.commands.bucket import print_buckets
 from dynamo.cli.path_lookup import (
     resolve_final_dot,
@@ -19,6 +18,7 @@ from dynamo.cli.support.path_arguments import (
     parse_path,
 )
 from dynamo.cli.support.session import Session, with_cluster
+from dynamo.client.calls import Answer
 from dynamo.client.failure import Failure
 from dynamo.client.paths import StoredPath, list_pages
 from dynamo.text.phrases import escape_control_chars, format_count, render_local_time, render_size
@@ -48,9 +48,9 @@ def command(session: Session, place: str | None, deep: bool) -> None:
     try:
         for response in list_pages(client, folder, recursive=deep):
             is_folder_probe = False
-            page = response.json()
-            has_entries = bool(page["objects"] or page["prefixes"])
-            if has_entries or (session.as_json and not has_matches and not page.get("next")):
+            page = response.value
+            has_entries = bool(page.objects or page.prefixes)
+            if has_entries or (session.as_json and not has_matches and not page.next):
                 has_matches = has_matches or has_entries
                 _print_page(session, response, folder)
     except Failure as failure:
@@ -63,28 +63,24 @@ def command(session: Session, place: str | None, deep: bool) -> None:
         warn_of_unchecked_file(path)
 
 
-def _print_page(session: Session, response: Any, folder: StoredPath) -> None:
+def _print_page(session: Session, response: Answer[FilePageJson], folder: StoredPath) -> None:
     if session.as_json:
         session.print_response(response)
         return
     now = session.timing.wall()
-    page = response.json()
+    page = response.value
     prefix_length = len(folder.key) if folder.is_folder else folder.key.rfind("/") + 1
-    rows = [(entry["key"], entry) for entry in page["objects"]]
-    rows += [(prefix, None) for prefix in page["prefixes"]]
+    rows: list[tuple[str, ListedFileJson | None]] = [(entry.key, entry) for entry in page.objects]
+    rows += [(prefix, None) for prefix in page.prefixes]
     for key, entry in sorted(rows, key=lambda row: row[0]):
         details = (
             ""
             if entry is None
             else "  cannot be read now"
-            if entry.get("unreadable")
-            else f"{render_size(entry['size']):>8}  "
-            f"{render_local_time(entry['modified'], now, with_seconds=True):19}"
+            if entry.unreadable
+            else f"{render_size(entry.size):>8}  "
+            f"{render_local_time(entry.modified, now, with_seconds=True):19}"
         )
-        sibling_count = entry and entry.get("versions")
-        note = (
-            f"  ({format_count(sibling_count, 'sibling')})"
-            if sibling_count and sibling_count > 1
-            else ""
-        )
+        sibling_count = entry.versions if entry else 0
+        note = f"  ({format_count(sibling_count, 'sibling')})" if sibling_count > 1 else ""
         click.echo(f"{details:29}  {escape_control_chars(key[prefix_length:])}{note}")

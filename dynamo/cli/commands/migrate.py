@@ -25,6 +25,7 @@ from dynamo.cli.support.option_types import RATE
 from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.cli.support.terminal import print_message
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
+from dynamo.features.migration.rules import routes
 from dynamo.features.migration.rules.protocol import MigrationToAbandon
 from dynamo.features.s3_client.signing import DEFAULT_REGION
 from dynamo.text.keys import StoreKey
@@ -221,7 +222,7 @@ def _abandon(
             choices.yes,
         )
         for name in chosen_names:
-            target.migrations.send("abandon", MigrationToAbandon(name))
+            target.migrations.send(routes.abandon_migration(MigrationToAbandon(name)))
     if session.as_json:
         click.echo(json.dumps({"abandoned": chosen_names, "dry_run": choices.dry_run}))
     verb = "Would abandon" if choices.dry_run else "Abandoned"

@@ -4,10 +4,23 @@ import json
 import re
 import shlex
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Literal
 
 import click
+import msgspec
+from msgspec import UNSET
 
+from dynamo import api
+from dynamo.api.deliveries import DeliveryStatus
+from dynamo.api.mirrors import (
+    Decision,
+    Depth,
+    DifferenceJson,
+    Mirror,
+    NewMirror,
+    NewRemote,
+    Resumption,
+)
 from dynamo.cli.commands.remote import (
     KEY_VARIABLE,
     format_bandwidth,
@@ -15,7 +28,6 @@ from dynamo.cli.commands.remote import (
     with_remote_options,
 )
 from dynamo.cli.deliveries.status_table import (
-    Json,
     format_refused,
     format_waiting_deletes,
     has_only_gap,
@@ -26,13 +38,13 @@ from dynamo.cli.mirrors.listing import read_mirrors, read_states
 from dynamo.cli.mirrors.verify_report import (
     VerificationTotals,
     explain_difference,
-    mirror_path,
     repair_prompt,
     resolution_prompt,
     run_verification,
 )
 from dynamo.cli.support.command_aliases import AliasGroup
 from dynamo.cli.support.option_types import SECONDS
+from dynamo.cli.support.originals import Originals
 from dynamo.cli.support.path_arguments import BUCKET_NAME, STORED_PATH, parse_path
 from dynamo.cli.support.session import Session, confirm, warn, with_cluster, with_yes_option
 from dynamo.cli.support.terminal import ProgressBar, print_table, print_text
@@ -54,7 +66,7 @@ POLL_INTERVAL_S = 0.5
 QUIET_PERIOD_S = 2.0
 """How long a mirror must be idle to count as caught up, since the change feed lags slightly."""
 
-_DELETES = {"all": True, "markers": "markers", "none": False}
+_DELETES: dict[str, bool | Literal["markers"]] = {"all": True, "markers": "markers", "none": False}
 _DELETE_MESSAGES = {
     "copied": "Deletes are copied too.",
     "only markers": "Delete markers are copied too, but the target keeps deleted versions.",
@@ -65,7 +77,7 @@ _PARTIAL_NOTE = (
     "observer's key see all."
 )
 
-_Sample = tuple[Json, list[Json] | None]
+_Sample = tuple[Mirror, list[DifferenceJson] | None]
 """A mirror and its sampled differences, or None if the client may not compare its files."""
 
 
@@ -111,45 +123,47 @@ def add(
     remote = match[1]
     target_bucket = match[3] or source.bucket
     if match[2]:
-        client.request("GET", source.bucket_url)
-        remote_body = {**make_remote_body(remote, **options), "prefix": source.key}
+        client.call(api.buckets.get_bucket(source.bucket))
+        remote_body = make_remote_body(remote, **options)
+        remote_body.prefix = source.key
         remote = _add_remote(client, remote_body, f"{source.bucket}/{target_bucket}")
     elif any(value is not None for value in options.values()):
         raise click.UsageError(
             "--limit, --ca and --region require a URL. For a named remote, use `dynamo remote add`."
         )
-    body: dict[str, Any] = {"remote": remote, "bucket": target_bucket, "prefix": source.key}
-    old_mirrors = {mirror["id"]: mirror for mirror in read_mirrors(client, source.bucket).mirrors}
-    body |= {"deletes": _DELETES[deletes]} if deletes else {}
-    response = client.request("POST", f"{source.bucket_url}/mirrors", body=body)
-    new_mirror = response.json()
-    message = f"{escape_control_chars(place)} is now copied to {new_mirror['url']}."
+    body = NewMirror(remote, target_bucket, source.key, _DELETES[deletes] if deletes else UNSET)
+    old_mirrors = {mirror.id: mirror for mirror in read_mirrors(client, source.bucket).mirrors}
+    response = client.call(api.mirrors.add_mirror(source.bucket, body))
+    new_mirror = response.value
+    message = f"{escape_control_chars(place)} is now copied to {new_mirror.url}."
     message += f" {_DELETE_MESSAGES[_format_delete_policy(new_mirror)]}"
-    if new_mirror["deletes"] and not old_mirrors.get(new_mirror["id"], new_mirror)["deletes"]:
+    if new_mirror.deletes and not old_mirrors.get(new_mirror.id, new_mirror).deletes:
         message += (
             " Files deleted earlier remain on the target until you run `dynamo mirror verify "
             "--repair`."
         )
-    if new_mirror["limits"]:
-        message += f" {escape_control_chars(' '.join(new_mirror['limits']))}"
-    elif new_mirror["loses_versions"]:
+    if new_mirror.limits:
+        message += f" {escape_control_chars(' '.join(new_mirror.limits))}"
+    elif new_mirror.loses_versions:
         message += " The target bucket is unversioned, so only current versions are copied."
-    if new_mirror["id"] not in old_mirrors:
+    if new_mirror.id not in old_mirrors:
         message += _describe_target_only(new_mirror, _sample_differences(client, new_mirror) or [])
     session.report_result(response, f"{message} `dynamo mirror ls` shows the progress.")
 
 
-def _format_delete_policy(mirror: Json) -> str:
-    return "copied" if mirror["deletes"] else "only markers" if mirror["markers"] else "not copied"
+def _format_delete_policy(mirror: Mirror) -> str:
+    return "copied" if mirror.deletes else "only markers" if mirror.markers else "not copied"
 
 
-def _add_remote(client: NodeClient, remote: Json, only_for: str) -> str:
+def _add_remote(client: NodeClient, remote: NewRemote, only_for: str) -> str:
     """Test and store a remote restricted to one mirror. Return its name."""
-    name = make_target_name(remote["url"], only_for)
+    name = make_target_name(remote.url, only_for)
     try:
-        client.request("PUT", f"/v1/remotes/{name}", body={**remote, "only_for": only_for})
+        client.call(
+            api.mirrors.put_remote(name, msgspec.structs.replace(remote, only_for=only_for))
+        )
     except Failure as failure:
-        if failure.subject == "key_id" and not remote.get("key_id"):
+        if failure.subject == "key_id" and not remote.key_id:
             advice = f"Set {KEY_VARIABLE} to an access key for the target, as ID.SECRET."
             raise Failure(f"{failure.message} {advice}") from None
         raise
@@ -162,11 +176,16 @@ def _add_remote(client: NodeClient, remote: Json, only_for: str) -> str:
 def list_mirrors(session: Session, bucket: str) -> None:
     """List mirrors and their replication lag."""
     client = session.client()
+    original = Originals(client, is_needed=session.as_json)
     mirrors, is_partial = read_mirrors(client, bucket)
     states = read_states(client, mirrors)
     if session.as_json:
-        output = [{**mirror, "delivery": states.get(_delivery_key(mirror))} for mirror in mirrors]
-        click.echo(json.dumps({"mirrors": output, "partial": is_partial}, ensure_ascii=False))
+        output = [{**original(m), "delivery": states.get(_delivery_key(m))} for m in mirrors]
+        click.echo(
+            json.dumps(
+                {"mirrors": output, "partial": is_partial}, ensure_ascii=False, default=original
+            )
+        )
     elif mirrors:
         _print_mirrors(mirrors, list(states.values()), session.timing.wall())
     elif not is_partial:
@@ -177,12 +196,12 @@ def list_mirrors(session: Session, bucket: str) -> None:
         click.echo(_PARTIAL_NOTE, err=True)
 
 
-def _print_mirrors(mirrors: list[Json], states: list[Json], now: float) -> None:
+def _print_mirrors(mirrors: list[Mirror], states: list[DeliveryStatus], now: float) -> None:
     rows = [
         (
-            *(mirror["id"], f"{mirror['bucket']}/{mirror['prefix']}"),
-            (mirror["url"] or f"no remote {mirror['remote']}") + " (off)" * (not mirror["enabled"]),
-            *(_format_delete_policy(mirror), format_bandwidth(mirror["bytes_per_second"])),
+            *(mirror.id, f"{mirror.bucket}/{mirror.prefix}"),
+            (mirror.url or f"no remote {mirror.remote}") + " (off)" * (not mirror.enabled),
+            *(_format_delete_policy(mirror), format_bandwidth(mirror.bytes_per_second)),
         )
         for mirror in mirrors
     ]
@@ -190,13 +209,13 @@ def _print_mirrors(mirrors: list[Json], states: list[Json], now: float) -> None:
     click.echo()
     print_deliveries(states, now, everything=True)
     for state in states:
-        if state["refused"] and state["state"] != "failing":
-            noun = "error" if state.get("was_down") else "rejection"
-            print_text(f"Last {noun} in {state['bucket']}: {state['last_error']}")
-        if state.get("target_has_mirrors"):
+        if state.refused and state.state != "failing":
+            noun = "error" if state.was_down else "rejection"
+            print_text(f"Last {noun} in {state.bucket}: {state.last_error}")
+        if state.target_has_mirrors:
             print_text(
-                f"{state['address']} has mirrors of its own, so it may also copy its writes and "
-                f"deletes to {state['bucket']}."
+                f"{state.address} has mirrors of its own, so it may also copy its writes and "
+                f"deletes to {state.bucket}."
             )
 
 
@@ -209,7 +228,7 @@ def remove(session: Session, bucket: str, mirror_id: str) -> None:
     client = session.client()
     mirror = _select_mirror(client, bucket, mirror_id)
     # A 409 means that an earlier attempt of this request already removed the mirror.
-    response = client.request("DELETE", mirror_path(mirror), accept=(409,))
+    response = client.call(api.mirrors.remove_mirror(mirror.bucket, mirror.id), accept=(409,))
     message = "The mirror was removed. Files on the target are kept."
     has_mirrors = response.headers.get("X-Dynamo-Target-Has-Mirrors")
     if has_mirrors != "false":
@@ -217,10 +236,10 @@ def remove(session: Session, bucket: str, mirror_id: str) -> None:
     session.report_result(response, escape_control_chars(message))
 
 
-def _describe_other_direction(mirror: Json, *, is_known: bool) -> str:
+def _describe_other_direction(mirror: Mirror, *, is_known: bool) -> str:
     """Say what goes on if the target of a removed mirror copies back, and how to end that."""
-    target = mirror["url"] or "the target"
-    effect = f"still copies its writes and deletes to {mirror['bucket']}"
+    target = mirror.url or "the target"
+    effect = f"still copies its writes and deletes to {mirror.bucket}"
     if not is_known:
         return (
             f"It is unknown whether {target} replicates in the other direction. If so, it {effect} "
@@ -254,23 +273,21 @@ def resume(
         raise click.UsageError("Give either --fetch or --overwrite.")
     client = session.client(PAGE_TIMEOUT_S)
     mirror = _select_mirror(client, bucket, mirror_id)
-    if not mirror["enabled"]:
+    if not mirror.enabled:
         raise Failure("The mirror is disabled. Enable it with `dynamo mirror add`.")
-    decision = "fetch" if fetch else "overwrite" if overwrite else None
+    decision: Decision | None = "fetch" if fetch else "overwrite" if overwrite else None
     if decision and (prompt := resolution_prompt(session, client, mirror, decision)):
         confirm(prompt, yes)
     elif decision:
         decision = None
         click.echo("No files on the target need a decision.", err=True)
-    body: dict[str, Any] = {"decision": decision}
-    state = {} if fetch or overwrite else read_states(client, [mirror]).get(_delivery_key(mirror))
-    if state and _has_unverifiable_gap(state):
-        body["verified"] = True
-    response = client.request("POST", f"{mirror_path(mirror)}/resume", body=body)
+    state = None if fetch or overwrite else read_states(client, [mirror]).get(_delivery_key(mirror))
+    body = Resumption(decision, verified=state is not None and _has_unverifiable_gap(state))
+    response = client.call(api.mirrors.resume_mirror(mirror.bucket, mirror.id, body))
     activities = {"fetch": "fetching these files", "overwrite": "discarding the conflicting copies"}
     message = f"The mirror is now {activities.get(decision or '', 'rescanning all files')}."
     message += " Run `dynamo mirror wait` to wait for completion."
-    if "verified" in body:
+    if body.verified:
         message += " It no longer warns that the target may have sent deleted files back."
     if decision == "fetch":
         message += " Then run `dynamo mirror verify`, because the target may still differ."
@@ -293,21 +310,22 @@ def verify(
     shows how many files it would overwrite or delete, and asks for confirmation.
     """
     client = session.client(PAGE_TIMEOUT_S)
+    original = Originals(client, is_needed=session.as_json)
     totals = VerificationTotals()
     mirrors = _select_mirrors(client, bucket, mirror_id)
-    depth = "content" if content else "headers"
+    depth: Depth = "content" if content else "headers"
     for mirror in mirrors:
         if len(mirrors) > 1 and not session.as_json:
-            click.echo(escape_control_chars(f"Mirror {mirror['id']}, {mirror['url']}:"))
+            click.echo(escape_control_chars(f"Mirror {mirror.id}, {mirror.url}:"))
         if repair and (prompt := repair_prompt(session, client, mirror)):
             confirm(prompt, yes)
         for page in run_verification(session, client, mirror, depth, repair=repair):
             totals.add_page(page)
-            for difference in page["differences"]:
-                output = {"mirror": mirror["id"], **difference}
-                click.echo(
-                    json.dumps(output) if session.as_json else explain_difference(difference)
-                )
+            for difference in page.differences:
+                if session.as_json:
+                    click.echo(json.dumps({"mirror": mirror.id, **original(difference)}))
+                else:
+                    click.echo(explain_difference(difference))
     message = totals.format_summary(has_read=content, has_repaired=repair)
     if repair or not totals.unresolved:
         _recheck_warnings(session, client, mirrors, are_equal=not totals.unresolved)
@@ -316,26 +334,31 @@ def verify(
     click.echo(message, err=True)
 
 
-def _has_unverifiable_gap(state: Json) -> bool:
+def _has_unverifiable_gap(state: DeliveryStatus) -> bool:
     """Return True if a mirror warns of missed deletes, but has found no surplus copy."""
-    return has_only_gap(state) and not state.get("gap_keys")
+    return has_only_gap(state) and not state.gap_keys
 
 
 def _recheck_warnings(
-    session: Session, client: NodeClient, mirrors: list[Json], *, are_equal: bool
+    session: Session, client: NodeClient, mirrors: list[Mirror], *, are_equal: bool
 ) -> None:
     """Request a rescan of the mirrors whose warnings a verification may have outdated."""
     states = read_states(client, mirrors)
     for mirror in mirrors:
-        state = states.get(_delivery_key(mirror), {})
+        if (state := states.get(_delivery_key(mirror))) is None:
+            continue
         # A deleted file that is back on both sides is no difference, so that warning stays.
-        is_verified = are_equal and not state.get("gap_ms")
-        if state.get("gap_keys") or state.get("held") or (are_equal and state.get("omissions")):
-            client.request("POST", f"{mirror_path(mirror)}/resume", body={"verified": is_verified})
-        elif state and _has_unverifiable_gap(state):
+        is_verified = are_equal and not state.gap_ms
+        if state.gap_keys or state.held or (are_equal and state.omissions):
+            client.call(
+                api.mirrors.resume_mirror(
+                    mirror.bucket, mirror.id, api.mirrors.Resumption(verified=is_verified)
+                )
+            )
+        elif _has_unverifiable_gap(state):
             warn(escape_control_chars(_describe_gap(mirror, state)))
     deadline = session.timing.now() + RECHECK_TIMEOUT_S
-    while are_equal and any(states.get(_delivery_key(each), {}).get("held") for each in mirrors):
+    while are_equal and any(s.held for s in map(states.get, map(_delivery_key, mirrors)) if s):
         if session.timing.now() >= deadline:
             warn("The mirror reports the resolved conflicts until it has rescanned their files.")
             return
@@ -343,8 +366,8 @@ def _recheck_warnings(
         states = read_states(client, mirrors)
 
 
-def _describe_gap(mirror: Json, state: Json) -> str:
-    return f"{_format_subject(mirror)} may have missed deletes. {state['last_error']}"
+def _describe_gap(mirror: Mirror, state: DeliveryStatus) -> str:
+    return f"{_format_subject(mirror)} may have missed deletes. {state.last_error}"
 
 
 @command.command("wait")
@@ -362,7 +385,7 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
     with ProgressBar(timing) as bar:
         while True:
             all_mirrors = _select_mirrors(client, bucket, "")
-            mirrors = [mirror for mirror in all_mirrors if mirror["enabled"]]
+            mirrors = [mirror for mirror in all_mirrors if mirror.enabled]
             states = read_states(client, mirrors)
             reasons = [
                 _wait_reason(mirror, states.get(_delivery_key(mirror))) for mirror in mirrors
@@ -377,12 +400,16 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
                 due_mirrors = [
                     mirror
                     for mirror, differences in samples
-                    if any(each["due"] or each["held"] for each in differences or ())
+                    if any(each.due or each.held for each in differences or ())
                 ]
                 if not due_mirrors:
                     break
                 for mirror in due_mirrors:
-                    client.request("POST", f"{mirror_path(mirror)}/resume", body={})
+                    client.call(
+                        api.mirrors.resume_mirror(
+                            mirror.bucket, mirror.id, api.mirrors.Resumption()
+                        )
+                    )
                 busy_at = timing.now()
             if reason and now - started_at >= timeout:
                 raise Failure(
@@ -395,84 +422,88 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
 
 
 def _report_completion(
-    mirrors: list[Json], states: dict[tuple[str, str], Json], samples: list[_Sample]
+    mirrors: list[Mirror], states: dict[tuple[str, str], DeliveryStatus], samples: list[_Sample]
 ) -> None:
     """Print the result of a wait. Raise `Failure` if a mirror may have missed deletes."""
     message = _describe_completion(states.values(), samples)
     for mirror in mirrors:
-        if not mirror["enabled"]:
+        if not mirror.enabled:
             message += f" {_format_subject(mirror)} is disabled, and was not waited for."
         elif has_only_gap(state := states[_delivery_key(mirror)]):
             raise Failure(escape_control_chars(_describe_gap(mirror, state)))
-    is_enabled = any(mirror["enabled"] for mirror in mirrors)
+    is_enabled = any(mirror.enabled for mirror in mirrors)
     click.echo(
         escape_control_chars(message) if is_enabled else "All mirrors are disabled.", err=True
     )
 
 
-def _describe_completion(states: Iterable[Json], samples: list[_Sample]) -> str:
+def _describe_completion(states: Iterable[DeliveryStatus], samples: list[_Sample]) -> str:
     """Summarize mirrors that have caught up, given their states and sampled differences."""
-    omissions = sorted({omission for state in states for omission in state.get("omissions", ())})
+    omissions = sorted({omission for state in states for omission in state.omissions})
     is_compared = all(differences is not None for _, differences in samples)
     message = "All files are copied" if is_compared else "No changes are waiting"
     message += f", but some copies lack {render_names(omissions)}." if omissions else "."
     for mirror, differences in samples:
         if differences is None:
-            message += f" Your key may not check whether {mirror['url']} has lost files."
+            message += f" Your key may not check whether {mirror.url} has lost files."
             continue
-        at_risk = [difference for difference in differences if difference["risk"]]
+        at_risk = [difference for difference in differences if difference.risk]
         message += _describe_target_only(mirror, at_risk) or _describe_lasting(mirror, differences)
     return message
 
 
-def _describe_lasting(mirror: Json, differences: list[Json]) -> str:
+def _describe_lasting(mirror: Mirror, differences: list[DifferenceJson]) -> str:
     """Return a sentence, with a leading space, about differences that the mirror will not end."""
     for difference in differences:
-        if not (difference["due"] or difference["held"] or difference["difference"] == "kept"):
+        if not (difference.due or difference.held or difference.difference == "kept"):
             return (
-                f" {mirror['url']} still differs from the source, for example in "
-                f"{difference['key']}. Run `{_format_command('verify', mirror)}`."
+                f" {mirror.url} still differs from the source, for example in "
+                f"{difference.key}. Run `{_format_command('verify', mirror)}`."
             )
     return ""
 
 
-def _format_command(name: str, mirror: Json, *options: str) -> str:
-    return shlex.join(["dynamo", "mirror", name, mirror["bucket"], mirror["id"], *options])
+def _format_command(name: str, mirror: Mirror, *options: str) -> str:
+    return shlex.join(["dynamo", "mirror", name, mirror.bucket, mirror.id, *options])
 
 
-def _sample_differences(client: NodeClient, mirror: Json) -> list[Json] | None:
+def _sample_differences(client: NodeClient, mirror: Mirror) -> list[DifferenceJson] | None:
     """Compare the first page of both listings. Return the differences, or None if refused."""
-    path = f"{mirror_path(mirror)}/verify"
-    response = client.request("POST", path, body={"depth": "listing"}, accept=(403,))
-    return None if response.status == 403 else list(response.json()["differences"])
+    response = client.call(
+        api.mirrors.verify_mirror(
+            mirror.bucket, mirror.id, api.mirrors.Verification(depth="listing")
+        ),
+        accept=(403,),
+    )
+    return None if response.status == 403 else list(response.value.differences)
 
 
-def _describe_target_only(mirror: Json, differences: list[Json]) -> str:
+def _describe_target_only(mirror: Mirror, differences: list[DifferenceJson]) -> str:
     """Return a sentence, with a leading space, about files that exist only on the target."""
-    keys = [entry["key"] for entry in differences if entry["difference"] in ("extra", "kept")]
+    keys = [entry.key for entry in differences if entry.difference in ("extra", "kept")]
     if not keys:
         return ""
     command = _format_command("resume", mirror, "--fetch")
     return escape_control_chars(
-        f" {mirror['url']} has files that the source lacks, such as {keys[0]}. They are kept. To "
+        f" {mirror.url} has files that the source lacks, such as {keys[0]}. They are kept. To "
         f"import them, run `{command}`."
     )
 
 
-def _format_subject(mirror: Json) -> str:
-    return f"The mirror of {mirror['bucket']} to {mirror['url']}"
+def _format_subject(mirror: Mirror) -> str:
+    return f"The mirror of {mirror.bucket} to {mirror.url}"
 
 
-def _wait_reason(mirror: Json, state: Json | None) -> str:
+def _wait_reason(mirror: Mirror, state: DeliveryStatus | None) -> str:
     """Describe a mirror's pending work, or return "". Raise `Failure` if it needs an operator."""
     subject = _format_subject(mirror)
-    if state is None or state["state"] in ("unknown", "unserved"):
+    if state is None or state.state in ("unknown", "unserved"):
         return f"{subject} is not running."
-    if state.get("held") and not state["failing_since_ms"]:
-        raise Failure(escape_control_chars(f"{subject} needs a decision. {state['last_error']}"))
+    if state.held and not state.failing_since_ms:
+        raise Failure(escape_control_chars(f"{subject} needs a decision. {state.last_error}"))
     if has_only_refused(state):
         count, examples = format_refused(state)
-        message = f"{subject} cannot copy {count}: {examples}. {state['last_error']}"
+        message = f"{subject} cannot copy {count}: {examples}. {state.last_error}"
         raise Failure(escape_control_chars(message))
     if _is_blocked_by_damage(state):
         raise Failure(
@@ -480,44 +511,42 @@ def _wait_reason(mirror: Json, state: Json | None) -> str:
         )
     if has_only_gap(state):
         return ""
-    if state["state"] == "failing":
-        return f"{subject} is failing: {state['last_error']}"
-    if state["state"] == "sending" and not (state["waiting"] or state["has_more"]):
+    if state.state == "failing":
+        return f"{subject} is failing: {state.last_error}"
+    if state.state == "sending" and not (state.waiting or state.has_more):
         return f"{subject} is comparing source and target."
-    file_count = "at least " * state["has_more"] + format_count(state["waiting"], "file")
-    return "" if state["state"] == "current" else f"{subject} has {file_count} to copy."
+    file_count = "at least " * state.has_more + format_count(state.waiting, "file")
+    return "" if state.state == "current" else f"{subject} has {file_count} to copy."
 
 
-def _is_blocked_by_damage(state: Json) -> bool:
+def _is_blocked_by_damage(state: DeliveryStatus) -> bool:
     """Return True if deletes wait for unreadable files, and little else is left to send."""
-    if not state.get("deletes_wait_for") or state["has_more"]:
+    if not state.deletes_wait_for or state.has_more:
         return False
-    stuck_count = state["waiting_deletes"] + max(state["refused"], len(state["deletes_wait_for"]))
-    return bool(state["waiting"] <= stuck_count)
+    stuck_count = state.waiting_deletes + max(state.refused, len(state.deletes_wait_for))
+    return bool(state.waiting <= stuck_count)
 
 
-def _select_mirrors(client: NodeClient, bucket: str, mirror_id: str) -> list[Json]:
+def _select_mirrors(client: NodeClient, bucket: str, mirror_id: str) -> list[Mirror]:
     """Return a bucket's mirrors, or the one with an id. Raise `Failure` for none or a part."""
     visible_mirrors, is_partial = read_mirrors(client, bucket)
     if is_partial:
         scope = f"the mirrors of {escape_control_chars(bucket)}" if bucket else "all mirrors"
         remedy = "Use" if bucket else "Name the bucket, or use"
         raise Failure(f"Your key may not see {scope}. {remedy} the admin token.", EXIT_DENIED)
-    mirrors = [
-        mirror for mirror in visible_mirrors if mirror_id in ("", mirror["id"], mirror["remote"])
-    ]
+    mirrors = [mirror for mirror in visible_mirrors if mirror_id in ("", mirror.id, mirror.remote)]
     if not mirrors:
         raise Failure("There is no such mirror. List them with `dynamo mirror ls`.", EXIT_NOT_FOUND)
     return mirrors
 
 
-def _select_mirror(client: NodeClient, bucket: str, mirror_id: str) -> Json:
+def _select_mirror(client: NodeClient, bucket: str, mirror_id: str) -> Mirror:
     mirrors = _select_mirrors(client, bucket, mirror_id)
     if len(mirrors) > 1:
-        ids = escape_control_chars(render_names([mirror["id"] for mirror in mirrors]))
+        ids = escape_control_chars(render_names([mirror.id for mirror in mirrors]))
         raise click.UsageError(f"The bucket has several mirrors. Give the id of one: {ids}.")
     return mirrors[0]
 
 
-def _delivery_key(mirror: Json) -> tuple[str, str]:
-    return mirror["bucket"], mirror["delivery"]
+def _delivery_key(mirror: Mirror) -> tuple[str, str]:
+    return mirror.bucket, mirror.delivery

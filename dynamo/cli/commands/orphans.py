@@ -2,18 +2,19 @@
 
 import json
 from collections.abc import Iterator
-from functools import partial
-from typing import Any
 
 import click
 
+from dynamo import api
+from dynamo.api.erasure_coding import OrphanEntry
 from dynamo.cli.support.command_aliases import AliasGroup
+from dynamo.cli.support.originals import Originals
 from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.client.node_client import NodeClient
-from dynamo.client.paging import paginate
+from dynamo.client.paging import follow_cursor
 from dynamo.text.phrases import escape_control_chars, format_count, render_size
 
-Page = list[dict[str, Any]]
+Page = list[OrphanEntry]
 
 
 @click.group(cls=AliasGroup)
@@ -29,11 +30,13 @@ def command() -> None:
 @with_cluster
 def list_orphans(session: Session) -> None:
     """List the files of orphaned fragments. With --json, print one object per line."""
-    files = [file for page in _fetch_pages(session.client()) for file in page]
-    for file in sorted(files, key=lambda file: (file["bucket"], file["key"])):
-        version = f" (version {file['version_id']})" if file["version_id"] else ""
-        line = f"{render_size(file['size']):>9}  {file['bucket']}/{file['key']}{version}"
-        click.echo(json.dumps(file) if session.as_json else escape_control_chars(line))
+    client = session.client()
+    original = Originals(client, is_needed=session.as_json)
+    files = [file for page in _fetch_pages(client) for file in page]
+    for file in sorted(files, key=lambda file: (file.bucket, file.key)):
+        version = f" (version {file.version_id})" if file.version_id else ""
+        line = f"{render_size(file.size):>9}  {file.bucket}/{file.key}{version}"
+        click.echo(json.dumps(original(file)) if session.as_json else escape_control_chars(line))
     click.echo(f"Found {_summarize(files)}.", err=True)
 
 
@@ -52,8 +55,8 @@ def discard(session: Session, yes: bool) -> None:
         )
     count = 0
     for page in pages:
-        body = {"ids": [file["id"] for file in page]}
-        count += client.request("POST", "/v1/orphans/discard", body=body).json()["accepted"]
+        body = api.erasure_coding.OrphanDiscard([file.id for file in page])
+        count += client.call(api.erasure_coding.discard_orphans(body)).value.accepted
     if session.as_json:
         click.echo(json.dumps({"accepted": count}))
     outcome = f"The fragments of {format_count(count, 'file')} will be freed in the background."
@@ -61,11 +64,10 @@ def discard(session: Session, yes: bool) -> None:
 
 
 def _fetch_pages(client: NodeClient) -> Iterator[Page]:
-    fetch = partial(client.request, "GET", "/v1/orphans")
-    for page in paginate(fetch, parameter="cursor", field="cursor"):
-        yield page.json()["files"]
+    for page in follow_cursor(client, api.erasure_coding.list_orphans({})):
+        yield page.value.files
 
 
 def _summarize(files: Page) -> str:
-    size = render_size(sum(file["size"] for file in files))
+    size = render_size(sum(file.size for file in files))
     return f"the orphaned fragments of {format_count(len(files), 'file')} ({size})"

@@ -2,10 +2,12 @@
 
 import click
 
+from dynamo import api
+from dynamo.api.maintenance import RebuildPause
 from dynamo.cli.support.option_types import DURATION
 from dynamo.cli.support.session import Session, with_cluster
+from dynamo.client.calls import Answer
 from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.client.node_client import NodeAnswer
 from dynamo.text.phrases import render_local_time
 
 
@@ -24,7 +26,7 @@ def command() -> None:
 def pause(session: Session, duration: int) -> None:
     """Start no rebuild for TIME, such as 2h. The maximum is a week."""
     response = _set_pause(session, duration)
-    until = render_local_time(response.json()["until"], session.timing.wall())
+    until = render_local_time(response.value.until, session.timing.wall())
     session.report_result(response, f"Automatic rebuilds are paused until {until}.")
 
 
@@ -38,9 +40,11 @@ def resume(session: Session) -> None:
     session.report_result(_set_pause(session, 0), "Automatic rebuilds are not paused any more.")
 
 
-def _set_pause(session: Session, seconds: int) -> NodeAnswer:
+def _set_pause(session: Session, seconds: int) -> Answer[RebuildPause]:
     client = session.client()
-    response = client.request("PUT", "/v1/rebuild/pause", body={"seconds": seconds}, accept=(400,))
+    response = client.call(
+        api.maintenance.pause_rebuilds(api.maintenance.PauseRequest(seconds=seconds)), accept=(400,)
+    )
     if response.status == 400:
         raise Failure("A pause lasts at most a week. Repeat the command to extend it.", EXIT_USAGE)
     return response

@@ -7,13 +7,14 @@ from typing import Any
 
 import click
 
+from dynamo import api
+from dynamo.api.mirrors import NewRemote
 from dynamo.cli.support.command_aliases import AliasGroup
 from dynamo.cli.support.option_types import RATE
 from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.cli.support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.login import read_ca
-from dynamo.client.node_client import quote_segment
 from dynamo.text.keys import StoreKey, parse_store_credentials
 from dynamo.text.phrases import MISSING, escape_control_chars, render_names, render_size
 
@@ -34,20 +35,17 @@ def with_remote_options(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     return subcommand
 
 
-def make_remote_body(
-    url: str, region: str | None, ca: str | None, limit: int | None
-) -> dict[str, Any]:
+def make_remote_body(url: str, region: str | None, ca: str | None, limit: int | None) -> NewRemote:
     """Build the request body for a remote from the options that the user set."""
-    body: dict[str, Any] = {"url": url}
+    body = NewRemote(url)
     if key := _read_key():
-        body |= {"key_id": key.id, "secret": key.secret}
-        body |= {"session_token": key.session_token} if key.session_token else {}
+        body.key_id, body.secret, body.session_token = key.id, key.secret, key.session_token
     if region is not None:
-        body["region"] = region
+        body.region = region
     if ca is not None:
-        body["ca"] = read_ca(ca)
+        body.ca = read_ca(ca)
     if limit is not None:
-        body["bytes_per_second"] = limit or None
+        body.bytes_per_second = limit or None
     return body
 
 
@@ -94,7 +92,7 @@ def add(session: Session, name: str, url: str, **options: Any) -> None:
     write wherever that key can.
     """
     body = make_remote_body(url, **options)
-    response = session.client().request("PUT", f"/v1/remotes/{quote_segment(name)}", body=body)
+    response = session.client().call(api.mirrors.put_remote(name, body))
     session.report_result(
         response, f"To mirror a bucket to this remote, run:  dynamo mirror add BUCKET {name}"
     )
@@ -104,8 +102,8 @@ def add(session: Session, name: str, url: str, **options: Any) -> None:
 @with_cluster
 def list_remotes(session: Session) -> None:
     """List all remotes."""
-    response = session.client().request("GET", "/v1/remotes")
-    remotes = response.json()["remotes"]
+    response = session.client().call(api.mirrors.list_remotes())
+    remotes = response.value.remotes
     if session.as_json or not remotes:
         session.report_result(
             response, "There are no remotes. Create one with `dynamo remote add`."
@@ -113,9 +111,9 @@ def list_remotes(session: Session) -> None:
         return
     rows = [
         (
-            *(remote["name"], remote["url"], remote["key_id"] or MISSING),
-            format_bandwidth(remote["bytes_per_second"]),
-            remote["only_for"].partition("/")[0] if remote["only_for"] else "all buckets",
+            *(remote.name, remote.url, remote.key_id or MISSING),
+            format_bandwidth(remote.bytes_per_second),
+            remote.only_for.partition("/")[0] if remote.only_for else "all buckets",
         )
         for remote in remotes
     ]
@@ -129,15 +127,13 @@ def list_remotes(session: Session) -> None:
 def remove(session: Session, name: str, yes: bool) -> None:
     """Remove a remote and its access key. Replicated files are kept."""
     client = session.client()
-    if all(
-        remote["name"] != name for remote in client.request("GET", "/v1/remotes").json()["remotes"]
-    ):
+    if all(remote.name != name for remote in client.call(api.mirrors.list_remotes()).value.remotes):
         raise Failure(f"There is no remote {escape_control_chars(name)}.", EXIT_NOT_FOUND)
-    mirrors = client.request("GET", "/v1/mirrors").json()["mirrors"]
-    if buckets := sorted({mirror["bucket"] for mirror in mirrors if mirror["remote"] == name}):
+    mirrors = client.call(api.mirrors.list_mirrors()).value.mirrors
+    if buckets := sorted({mirror.bucket for mirror in mirrors if mirror.remote == name}):
         confirm(
             f"The mirrors of {escape_control_chars(render_names(buckets))} will stop. Remove "
             "the remote?",
             yes,
         )
-    client.request("DELETE", f"/v1/remotes/{quote_segment(name)}")
+    client.call(api.mirrors.delete_remote(name))

@@ -4,18 +4,18 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from typing import Any
 
 import attrs
 import click
+import msgspec
 
+from dynamo import api
+from dynamo.api.versions import RestoredJson, RestoreJson
 from dynamo.cli.support.option_types import warn_of_ambiguous_point
 from dynamo.cli.support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli.support.session import Session, with_cluster
 from dynamo.cli.support.terminal import ProgressBar
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
-from dynamo.client.node_client import quote_segment
-from dynamo.client.paging import paginate
 from dynamo.client.paths import StoredPath
 from dynamo.text.phrases import escape_control_chars, format_count, render_local_time
 from dynamo.text.timestamps import read_timestamp_range
@@ -57,8 +57,14 @@ def command(
         raise Failure("--version is for one file, and cannot be combined with --as-of.", EXIT_USAGE)
     if flags["delete_newer"] and as_of is None:
         raise Failure("--delete-newer needs --as-of.", EXIT_USAGE)
-    body: dict[str, Any] = {"prefix" if location.is_folder else "key": location.key, **flags}
-    body |= {"version": version, "as_of": None if as_of is None else to_rfc3339(as_of, now)}
+    body = RestoreJson(
+        key=None if location.is_folder else location.key,
+        prefix=location.key if location.is_folder else None,
+        version=version,
+        as_of=None if as_of is None else to_rfc3339(as_of, now),
+        delete_newer=flags["delete_newer"],
+        dry_run=flags["dry_run"],
+    )
     report = _RestoreReportPrinter(location, body, now, is_quiet=session.as_json)
     with ProgressBar(session.timing, hidden=flags["dry_run"]) as bar:
         for page in _restore_pages(session, location, body):
@@ -73,14 +79,12 @@ def command(
 
 
 def _restore_pages(
-    session: Session, location: StoredPath, body: dict[str, Any]
-) -> Iterator[dict[str, Any]]:
+    session: Session, location: StoredPath, body: RestoreJson
+) -> Iterator[RestoredJson]:
     """Run the restore, yielding each page of results."""
     client = session.client()
-    path = f"/v1/buckets/{quote_segment(location.bucket)}/restore"
-    for response in paginate(
-        lambda cursor: client.request("POST", path, body=body | cursor, accept=(400, 404))
-    ):
+    while True:
+        response = client.call(api.versions.restore(location.bucket, body), accept=(400, 404))
         if b'"no_such_file"' in response.body and response.status == 404:
             advice = "To restore a folder, end its name with a slash."
             raise Failure(
@@ -89,7 +93,10 @@ def _restore_pages(
         if response.status >= 400:
             raise _localize_error_times(client.make_failure(response), session.timing.wall())
         session.report_result(response, "")
-        yield response.json()
+        yield response.value
+        if response.value.next is None:
+            return
+        body = msgspec.structs.replace(body, start_after=response.value.next)
 
 
 def _localize_error_times(failure: Failure, now: float) -> Failure:
@@ -105,7 +112,7 @@ class _RestoreReportPrinter:
     """Prints per-file restore results and a final summary."""
 
     location: StoredPath
-    body: dict[str, Any]
+    body: RestoreJson
     now: float
     is_quiet: bool
     outcomes: Counter[str] = attrs.field(factory=Counter)
@@ -118,26 +125,27 @@ class _RestoreReportPrinter:
     _warning_counts: Counter[str] = attrs.field(factory=Counter)
     """File count per warning code."""
 
-    _last_page: dict[str, Any] = attrs.field(factory=dict)
+    _last_page: RestoredJson = attrs.field(init=False)
 
-    def add(self, page: dict[str, Any]) -> None:
+    def add(self, page: RestoredJson) -> None:
         """Count and print one page of results."""
         self._last_page = page
-        for file in page["files"]:
-            outcome = file["outcome"]
-            name = StoredPath(self.location.bucket, file["key"])
+        for file in page.files:
+            outcome = file.outcome
+            name = StoredPath(self.location.bucket, file.key)
             self.outcomes[outcome] += 1
-            if self.body["dry_run"] and not self.is_quiet and outcome in _OUTCOME_VERBS:
+            if self.body.dry_run and not self.is_quiet and outcome in _OUTCOME_VERBS:
                 click.echo(f"{_OUTCOME_VERBS[outcome]} {name}")
-            if outcome == "failed" and file["code"] not in _GAP_CODES:
+            if outcome == "failed" and file.code not in _GAP_CODES:
                 self.errors += 1
-                click.echo(f"{name}: {escape_control_chars(file['detail'])}", err=True)
-            self._unrecoverable_count += outcome == "unchanged" and "code" in file
-            is_gap = outcome == "failed" and file["code"] in _GAP_CODES
-            for remark in [file] if is_gap else file.get("remarks", ()):
-                self._warning_counts[remark["code"]] += 1
-                if self._warning_counts[remark["code"]] <= WARNINGS_MAX and not self.is_quiet:
-                    click.echo(f"{name}: {escape_control_chars(remark['detail'])}", err=True)
+                click.echo(f"{name}: {escape_control_chars(file.detail or '')}", err=True)
+            self._unrecoverable_count += outcome == "unchanged" and bool(file.code)
+            is_gap = outcome == "failed" and file.code in _GAP_CODES
+            gaps = [(file.code or "", file.detail or "")]
+            for code, detail in gaps if is_gap else [(r.code, r.detail) for r in file.remarks]:
+                self._warning_counts[code] += 1
+                if self._warning_counts[code] <= WARNINGS_MAX and not self.is_quiet:
+                    click.echo(f"{name}: {escape_control_chars(detail)}", err=True)
 
     def summarize(self) -> Iterator[str]:
         """Yield the summary lines."""
@@ -148,14 +156,14 @@ class _RestoreReportPrinter:
         ):
             yield f"{omitted_count:,} more lines were omitted. --dry-run --json shows all of them."
         totals = [
-            f"{f'Would {verb.strip()}' if self.body['dry_run'] else outcome.capitalize()}: "
+            f"{f'Would {verb.strip()}' if self.body.dry_run else outcome.capitalize()}: "
             f"{format_count(outcomes[outcome], 'file')}."
             for outcome, verb in _OUTCOME_VERBS.items()
             if outcomes[outcome]
         ]
         if totals or not outcomes["failed"]:
-            restore_point = render_local_time(self.body["as_of"], self.now, with_seconds=True)
-            as_of = [f"Restore point: {restore_point}."] if self.body["as_of"] else []
+            restore_point = render_local_time(self.body.as_of, self.now, with_seconds=True)
+            as_of = [f"Restore point: {restore_point}."] if self.body.as_of else []
             yield " ".join([*(totals or [self._explain_no_change()]), *as_of])
         if outcomes["newer"]:
             yield f"Kept: {format_count(outcomes['newer'], 'file')} that did not exist then."
@@ -163,16 +171,14 @@ class _RestoreReportPrinter:
             yield (
                 f"No versions remain of {format_count(self._unrecoverable_count, 'deleted file')}."
             )
-        if last_page.get("whole_since"):
-            complete_since = render_local_time(
-                last_page["whole_since"], self.now, with_seconds=True
-            )
+        if last_page.whole_since:
+            complete_since = render_local_time(last_page.whole_since, self.now, with_seconds=True)
             yield f"Files deleted before {complete_since} may be missing from the version history."
-        if totals and last_page.get("kept_days") and (self.body["as_of"] or self.body["version"]):
-            yield f"Replaced versions are kept for {format_count(last_page['kept_days'], 'day')}."
+        if totals and last_page.kept_days and (self.body.as_of or self.body.version):
+            yield f"Replaced versions are kept for {format_count(last_page.kept_days, 'day')}."
 
     def _explain_no_change(self) -> str:
-        if self.body["as_of"] is not None:
+        if self.body.as_of is not None:
             return "Nothing to restore: no file with a version from that time has changed since."
         if self.location.is_folder:
             return "Nothing to restore: no deleted file has versions left. --as-of undoes changes."

@@ -1,8 +1,10 @@
 """The subcommand `dynamo retention`."""
 
 import click
+from msgspec import to_builtins
 
-from dynamo.cli.locks.confirmation import Json, confirm_retention, with_mode_option
+from dynamo.api.locks import RetentionJson, VersionRetentionJson
+from dynamo.cli.locks.confirmation import confirm_retention, with_mode_option
 from dynamo.cli.locks.folder_job import (
     FolderJob,
     FolderOptions,
@@ -65,24 +67,24 @@ def command(
     route = LockRoute(session.client(), "retention", parse_locked_file(file), version)
     if retention:
         # Name the current version, so that an upload during the prompt is not locked instead.
-        old_state = route.read_state()
-        route = route._replace(version_id=old_state.get("version", version))
-        retention = _complete_printed_end(retention, old_state.get("retention"))
+        if old_state := route.read_retention():
+            route = route._replace(version_id=old_state.version)
+            retention = _complete_printed_end(retention, old_state.retention)
         change = RetentionChange(retention, bypass, now)
         confirm_retention(route.file, retention, now, yes=options.yes)
-    response = route.request("GET") if change is None else route.request("PUT", change.body)
+    response = route.send(change)
     if session.as_json:
         session.print_response(response)
         return
-    state = response.json()
-    description = describe_lock("retention", state["retention"], now)
-    click.echo(f"Version {state['version']}: {description}.")
+    state: VersionRetentionJson = response.value
+    description = describe_lock("retention", to_builtins(state.retention), now)
+    click.echo(f"Version {state.version}: {description}.")
 
 
-def _complete_printed_end(retention: dict[str, str], old: Json | None) -> dict[str, str]:
+def _complete_printed_end(retention: dict[str, str], old: RetentionJson | None) -> dict[str, str]:
     """An end is printed in whole minutes. Given back, it means that end, and no earlier one."""
-    is_printed_end = old is not None and retention["until"] == f"{old['until'][:16]}:00.000Z"
-    return {**retention, "until": old["until"]} if old and is_printed_end else retention
+    is_printed_end = old is not None and retention["until"] == f"{old.until[:16]}:00.000Z"
+    return {**retention, "until": old.until} if old and is_printed_end else retention
 
 
 def _read_retention(mode: str | None, until: str | None, now: float) -> dict[str, str] | None:

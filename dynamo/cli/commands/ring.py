@@ -1,11 +1,14 @@
 """The subcommands `dynamo ring plan`, `leave`, `remove`, `cancel` and `accept-loss`."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from shlex import quote
-from typing import Any
+from typing import cast
 
 import click
 
+from dynamo import api
+from dynamo.api.cluster import MemberJson
+from dynamo.api.ring import LeaveJson, PlanJson, PlanQuery, RemoveJson
 from dynamo.cli.erasure_coding import describe_pending_fragments, fetch_codes
 from dynamo.cli.health import describe_hold, describe_paused_transfers, describe_ring_change
 from dynamo.cli.support.command_aliases import AliasGroup
@@ -13,8 +16,9 @@ from dynamo.cli.support.completion import complete_member
 from dynamo.cli.support.roster import find_node, is_evicted, require_reachable
 from dynamo.cli.support.session import Session, confirm, warn, with_cluster, with_yes_option
 from dynamo.cli.support.terminal import ProgressBar
+from dynamo.client.calls import NodeAnswer, quote_segment
 from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_WARNING, Failure
-from dynamo.client.node_client import NodeAnswer, NodeClient, quote_segment
+from dynamo.client.node_client import NodeClient
 from dynamo.text.phrases import (
     escape_control_chars,
     format_count,
@@ -24,8 +28,6 @@ from dynamo.text.phrases import (
     render_with_verb,
 )
 from dynamo.text.quantities import read_number
-
-Json = Mapping[str, Any]
 
 POLL_S = 0.5
 STUCK_POLLS = 20
@@ -85,14 +87,14 @@ def plan_change(session: Session, **change: str | None) -> None:
             query["weight"] = f"{name}{colon}{read_number(weight):.6f}".rstrip("0").rstrip(".")
         except ValueError as error:
             raise click.BadParameter(f"{weight!r} {error}.", param_hint="'--weight'") from None
-    response = session.client().request("GET", "/v1/ring/plan", query)
+    response = session.client().call(api.ring.plan_change(cast("PlanQuery", query)))
     if session.as_json:
         session.print_response(response)
         return
     action = next(name for name in ("join", "leave", "remove", "weight", "zone") if name in query)
     hosts = query[action].split(",") if action == "remove" else [query[action]]
-    click.echo(_describe_plan(action, hosts, response.json()))
-    if refusal := response.json().get("missing_votes") or response.json()["why_not"]:
+    click.echo(_describe_plan(action, hosts, response.value))
+    if refusal := response.value.missing_votes or response.value.why_not:
         click.echo(f"This change would currently be rejected: {_reword_error_for_cli(refusal)}")
 
 
@@ -106,7 +108,7 @@ def leave_ring(session: Session, name: str, force: bool, yes: bool) -> None:
     client = session.client()
     member = _find_ring_node(client, name)
     _confirm_plan(session, "leave", [name], force, yes)
-    response = _send_leave(session, member, {"force": force})
+    response = _send_leave(session, member, LeaveJson(force=force))
     if session.as_json:
         session.print_response(response)
         return
@@ -134,7 +136,7 @@ def remove_nodes(
     """Remove permanently failed nodes. Their data is re-replicated to other nodes."""
     client = session.client()
     hosts = list(dict.fromkeys(hosts))
-    cluster = client.fetch_cluster().json()
+    cluster = client.fetch_cluster().value
     for host in hosts:
         find_node(cluster, host)
     if evicted_hosts := [host for host in hosts if is_evicted(cluster, host)]:
@@ -142,12 +144,10 @@ def remove_nodes(
             f"{render_names(evicted_hosts)} cannot rejoin afterwards, even with a write that "
             "no other node has."
         )
-    plan = _confirm_plan(session, "remove", hosts, force, yes, accept_loss=accept_loss)
-    body: dict[str, object] = {"name": hosts[0]} if len(hosts) == 1 else {"names": hosts}
-    body["force"] = force
-    if accept_loss and "loss" in plan:
-        body["accept_loss"] = True
-    response = client.request("POST", "/v1/cluster/remove", body=body, repeat=False)
+    _confirm_plan(session, "remove", hosts, force, yes, accept_loss=accept_loss)
+    body = RemoveJson(name=hosts[0]) if len(hosts) == 1 else RemoveJson(names=hosts)
+    body.force, body.accept_loss = force, accept_loss
+    response = client.call(api.ring.remove_member(body), repeat=False)
     if session.as_json:
         session.print_response(response)
         return
@@ -160,7 +160,7 @@ def remove_nodes(
 def cancel_leave(session: Session, name: str) -> None:
     """Cancel the decommissioning of a node."""
     member = _find_ring_node(session.client(), name)
-    response = _send_leave(session, member, {"cancel": True})
+    response = _send_leave(session, member, LeaveJson(cancel=True))
     session.report_result(response, f"{escape_control_chars(name)} stays in the ring.")
 
 
@@ -171,21 +171,21 @@ def accept_lost_replicas(session: Session) -> None:
 
     Run it after you have restored them from a backup, or given them up. It changes no file.
     """
-    response = session.client().request("POST", "/v1/cluster/accept-loss", repeat=False)
-    buckets = response.json()["buckets"]
+    response = session.client().call(api.redundancy.accept_losses(), repeat=False)
+    buckets = response.value.buckets
     accepted = f"Accepted the loss of files in {render_names(buckets, len(buckets))}."
     session.report_result(response, accepted if buckets else "No loss is waiting to be accepted.")
 
 
-def _send_leave(session: Session, member: Json, body: Json) -> NodeAnswer:
-    client = session.client_of_member(member["api"])
-    headers = {"Dynamo-Node": quote_segment(member["name"])}
-    return client.request("POST", "/v1/cluster/leave", body=body, headers=headers, repeat=False)
+def _send_leave(session: Session, member: MemberJson, body: LeaveJson) -> NodeAnswer:
+    client = session.client_of_member(member.api)
+    headers = {"Dynamo-Node": quote_segment(member.name)}
+    return client.call(api.ring.leave_cluster(body), headers=headers, repeat=False)
 
 
-def _find_ring_node(client: NodeClient, name: str) -> Json:
+def _find_ring_node(client: NodeClient, name: str) -> MemberJson:
     """Return a node that can be decommissioned, or raise `Failure`."""
-    cluster = client.fetch_cluster().json()
+    cluster = client.fetch_cluster().value
     node = find_node(cluster, name)
     if is_evicted(cluster, name):
         raise Failure(
@@ -206,22 +206,24 @@ def _confirm_plan(
     yes: bool,
     *,
     accept_loss: bool = False,
-) -> Json:
+) -> None:
     """Print the plan of a ring change, ask for confirmation, and return the plan."""
-    plan: Json = session.client().request("GET", "/v1/ring/plan", {action: ",".join(hosts)}).json()
+    names = ",".join(hosts)
+    query: PlanQuery = {"leave": names} if action == "leave" else {"remove": names}
+    plan = session.client().call(api.ring.plan_change(query)).value
     # With --json, the node's own refusal is the output.
-    if plan.get("missing_votes") and not (session.as_json and yes and not plan["why_not"]):
-        raise Failure(escape_control_chars(plan["missing_votes"]), EXIT_TEMPFAIL)
-    if plan["why_not"] and not force:
-        raise Failure(_reword_error_for_cli(plan["why_not"]))
+    if plan.missing_votes and not (session.as_json and yes and not plan.why_not):
+        raise Failure(escape_control_chars(plan.missing_votes), EXIT_TEMPFAIL)
+    if plan.why_not and not force:
+        raise Failure(_reword_error_for_cli(plan.why_not))
     click.echo(_describe_plan(action, hosts, plan), err=True)
     for sentence in describe_hold(session.client()):
         click.echo(escape_control_chars(sentence), err=True)
-    if action == "leave" and not (force or plan.get("fragments_fit", True)):
+    if action == "leave" and not (force or plan.fragments_fit):
         raise Failure(
             "The erasure-coded files would not fit. Add a node or a disk first, or use --force."
         )
-    if plan.get("loss") and not accept_loss:
+    if plan.loss and not accept_loss:
         verb, pronoun, possessive = (
             ("was", "it", "its") if len(hosts) == 1 else ("were", "them", "their")
         )
@@ -230,31 +232,30 @@ def _confirm_plan(
             f"Only if {possessive} disks are permanently lost, use --accept-loss."
         )
     confirm(f"{action.capitalize()} {render_names(hosts)}?", yes)
-    return plan
 
 
-def _describe_plan(action: str, hosts: Sequence[str], plan: Json) -> str:
+def _describe_plan(action: str, hosts: Sequence[str], plan: PlanJson) -> str:
     name = render_names(hosts)
-    notes = map(escape_control_chars, [*plan.get("notes", ()), *plan_warnings(plan, len(hosts))])
+    notes = map(escape_control_chars, [*plan.notes, *plan_warnings(plan, len(hosts))])
     summary = f"{_describe_moves(action, name, plan)} {_describe_redundancy(action, name, plan)}"
     return "\n".join([summary, *notes])
 
 
-def plan_warnings(plan: Json, host_count: int = 1) -> list[str]:
+def plan_warnings(plan: PlanJson, host_count: int = 1) -> list[str]:
     subject = (
         "The node cannot hand over its" if host_count == 1 else "The nodes cannot hand over their"
     )
-    loss = [f"{subject} data. {plan['loss']}"] if plan.get("loss") else []
-    return [*plan.get("warnings", ()), *loss]
+    loss = [f"{subject} data. {plan.loss}"] if plan.loss else []
+    return [*plan.warnings, *loss]
 
 
-def _describe_moves(action: str, name: str, plan: Json) -> str:
-    moved_size = render_size(plan["bytes"])
-    duration = render_duration(max(plan["seconds"], 1))
-    sources = {move["from"] for move in plan["moves"]} - {None}
-    targets = sorted({move["to"] for move in plan["moves"]})
-    if plan.get("fragment_bytes"):
-        fragment_size = render_size(plan["fragment_bytes"])
+def _describe_moves(action: str, name: str, plan: PlanJson) -> str:
+    moved_size = render_size(plan.bytes)
+    duration = render_duration(max(plan.seconds, 1))
+    sources = {move.source for move in plan.moves} - {None}
+    targets = sorted({move.target for move in plan.moves})
+    if plan.fragment_bytes:
+        fragment_size = render_size(plan.fragment_bytes)
         return f"{moved_size} will move in about {duration}, {fragment_size} of them as fragments."
     if not targets:
         return "No data has to move."
@@ -269,18 +270,18 @@ def _describe_moves(action: str, name: str, plan: Json) -> str:
     return f"{moved_size} will move in about {duration}."
 
 
-def _describe_redundancy(action: str, name: str, plan: Json) -> str:
-    if not plan["lowest_copies"]:
+def _describe_redundancy(action: str, name: str, plan: PlanJson) -> str:
+    if not plan.lowest_copies:
         loss_warning = (
             f" Data stored only on {escape_control_chars(name)} will be lost."
             if action == "remove"
             else ""
         )
         return f"Some files have no complete replica on the nodes that are up now.{loss_warning}"
-    copies = format_count(plan["lowest_copies"], "replica")
-    if plan.get("notes") or plan.get("warnings"):
+    copies = format_count(plan.lowest_copies, "replica")
+    if plan.notes or plan.warnings:
         return f"Replicated files never have fewer than {copies}."
-    impact = " Clients are not affected." if plan.get("fits") else ""
+    impact = " Clients are not affected." if plan.fits else ""
     return f"Files never have fewer than {copies}.{impact}"
 
 
@@ -300,27 +301,27 @@ def _follow_departure(
     try:
         with ProgressBar(session.timing) as bar:
             while True:
-                cluster = client.fetch_cluster().json()
-                change = cluster["change"]
-                if change is None or set(hosts).isdisjoint(change["leaving"]):
+                cluster = client.fetch_cluster().value
+                change = cluster.change
+                if change is None or set(hosts).isdisjoint(change.leaving):
                     break
                 # A removal ends despite a pause, and the others then recover the rest.
                 pause = describe_paused_transfers(cluster) if is_handover else ""
-                stuck_polls = stuck_polls + 1 if change.get("missing") or pause else 0
+                stuck_polls = stuck_polls + 1 if change.missing or pause else 0
                 if stuck_polls >= STUCK_POLLS:
-                    waits_for = change["waits_for"] if change.get("missing") else [pause]
+                    waits_for = change.waits_for if change.missing else [pause]
                     reasons = "\n".join(map(escape_control_chars, waits_for))
                     raise Failure(
                         f"{subject} not left the ring yet. The change is blocked and "
                         f"will resume automatically.\n{reasons}",
                         EXIT_WARNING,
                     )
-                remaining = change["partitions_left"]
+                remaining = change.partitions_left
                 partitions_total = max(partitions_total, remaining)
                 completed = partitions_total - remaining
-                if not remaining and change.get("records_left"):
-                    completed = change["records_verified"]
-                    remaining = change["records_left"]
+                if not remaining and change.records_left:
+                    completed = change.records_verified
+                    remaining = change.records_left
                 bar.show(
                     describe_ring_change(change),
                     done=completed,

@@ -2,13 +2,17 @@
 
 import json
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from threading import Lock
-from typing import Any
 
 import click
+import msgspec
+from msgspec import UNSET, UnsetType, to_builtins
 
+from dynamo import api
+from dynamo.api.redundancy import RedundancyJson
+from dynamo.api.scrub import ScrubbedSlice, ScrubQuery
 from dynamo.cli.support.completion import complete_member
 from dynamo.cli.support.known_losses import fetch_known_losses
 from dynamo.cli.support.path_arguments import BUCKET_NAME
@@ -28,11 +32,37 @@ from dynamo.client.failure import (
     EXIT_WARNING,
     Failure,
 )
-from dynamo.client.node_client import NodeAnswer, NodeClient
-from dynamo.client.paging import paginate
+from dynamo.client.node_client import NodeClient
+from dynamo.client.paging import follow_cursor
 from dynamo.text.phrases import escape_control_chars, format_count, render_size
 
-Json = Mapping[str, Any]
+
+class _File(msgspec.Struct):
+    bucket: str
+    key: str
+    version_id: str | None
+    is_internal: bool
+    state: str = "degraded"
+    faults: dict[str, str] = msgspec.field(default_factory=dict)
+
+
+class _Table(msgspec.Struct):
+    member: str
+    table: str
+    corrupt_rows: int
+
+
+class _Result(msgspec.Struct):
+    """What --json prints."""
+
+    rows: int
+    bytes: int
+    files: list[_File]
+    tables: list[_Table]
+    unverified: dict[str, str]
+    redundancy: RedundancyJson | UnsetType = UNSET
+    losses: list[str] = msgspec.field(default_factory=list)
+
 
 MEMBER_CONCURRENCY = 16
 IDS_PER_REQUEST = 32
@@ -76,12 +106,13 @@ def command(session: Session, name: str | None, bucket: str | None) -> None:
         threads = min(len(members), MEMBER_CONCURRENCY)
         run_in_threads(members, lambda: partial(scrub.verify, session.client()), threads)
         scrub.await_repairs(client)
-    result = scrub.result()
+    result, sent = scrub.result(), {}
     if name is None and bucket is None:
-        result["redundancy"] = client.request("GET", "/v1/redundancy").json()
-    result["losses"] = fetch_known_losses(client, bucket)
+        response = client.call(api.redundancy.get_redundancy({}))
+        result.redundancy, sent = response.value, {"redundancy": response.json()}
+    result.losses = fetch_known_losses(client, bucket)
     if session.as_json:
-        click.echo(json.dumps(result, ensure_ascii=False))
+        click.echo(json.dumps(to_builtins(result) | sent, ensure_ascii=False))
     else:
         _print_result(result)
     click.get_current_context().exit(_exit_status(result))
@@ -89,14 +120,14 @@ def command(session: Session, name: str | None, bucket: str | None) -> None:
 
 def _list_members(client: NodeClient, name: str | None) -> list[str]:
     """Return the processes of one node, or of all. No redundancy depends on an evicted one."""
-    cluster = client.fetch_cluster().json()
+    cluster = client.fetch_cluster().value
     if name is not None:
         processes = find_processes(cluster, name, "For a bucket, use --bucket.")
-        nodes = [node for node in cluster["members"] if node["name"] == name]
+        nodes = [node for node in cluster.members if node.name == name]
         return [process for node in nodes for process in list_active_processes(node)] or processes
     for node in list_absent_evicted(cluster):
-        click.echo(f"{describe_absence(cluster, node['name'])} It is skipped.", err=True)
-    return [process for node in cluster["members"] for process in list_active_processes(node)]
+        click.echo(f"{describe_absence(cluster, node.name)} It is skipped.", err=True)
+    return [process for node in cluster.members for process in list_active_processes(node)]
 
 
 class _ScrubRun:
@@ -108,44 +139,37 @@ class _ScrubRun:
         self._timing = session.timing
         self._bar = bar
         self._member_count = member_count
-        self._scope = {} if bucket is None else {"bucket": bucket}
+        self._scope: ScrubQuery = {} if bucket is None else {"bucket": bucket}
         self._lock = Lock()
         self._reported_at = session.timing.now()
         self._rows = self._bytes = self._finished_count = 0
-        self._files: dict[str, dict[str, Any]] = {}
+        self._files: dict[str, _File] = {}
         self._tables = Counter[tuple[str, str]]()
         self._unverified: dict[str, str] = {}
 
     def verify(self, client: NodeClient, member: str) -> None:
         """Scrub one member's whole disk, slice by slice."""
 
-        def fetch(position: dict[str, str]) -> NodeAnswer:
-            query = {"member": member, "cursor": "", **self._scope, **position}
-            return client.request("GET", "/v1/scrub", query)
-
+        call = api.scrub.scrub_slice({"member": member, "cursor": "", **self._scope})
         try:
-            for response in paginate(fetch, parameter="cursor", field="cursor"):
+            for response in follow_cursor(client, call):
                 with self._lock:
-                    self._add_slice(member, response.json())
+                    self._add_slice(member, response.value)
         except Failure as failure:
             if failure.exit_code in (EXIT_DENIED, EXIT_USAGE) or failure.code == "no_such_bucket":
                 raise
             self._unverified[member] = failure.message
 
-    def _add_slice(self, member: str, page: Json) -> None:
-        self._rows += page["rows"]
-        self._bytes += page["bytes"]
-        self._finished_count += page["cursor"] is None
-        self._tables.update({(member, table): count for table, count in page["tables"].items()})
-        if page["refilling"]:
+    def _add_slice(self, member: str, page: ScrubbedSlice) -> None:
+        self._rows += page.rows
+        self._bytes += page.bytes
+        self._finished_count += page.cursor is None
+        self._tables.update({(member, table): count for table, count in page.tables.items()})
+        if page.refilling:
             self._unverified[member] = "It does not have all its replicas yet. Run `dynamo wait`."
-        for file in page["files"]:
-            file_id = file.pop("id")
-            fault = file.pop("fault")
-            damaged_file = self._files.setdefault(
-                file_id, {**file, "state": "degraded", "faults": {}}
-            )
-            damaged_file["faults"][member] = fault
+        for file in page.files:
+            new_file = _File(file.bucket, file.key, file.version_id, file.is_internal)
+            self._files.setdefault(file.id, new_file).faults[member] = file.fault
         self._show_progress(
             f"Verified {render_size(self._bytes)} and {format_count(self._rows, 'row')}; "
             f"{self._finished_count} of {format_count(self._member_count, 'disk')} done; "
@@ -171,76 +195,73 @@ class _ScrubRun:
             for start in range(0, len(pending), IDS_PER_REQUEST):
                 self._update_states(client, pending[start : start + IDS_PER_REQUEST])
             degraded_ids = [
-                file_id for file_id in pending if self._files[file_id]["state"] == "degraded"
+                file_id for file_id in pending if self._files[file_id].state == "degraded"
             ]
             if len(degraded_ids) < len(pending):
                 deadline = self._timing.now() + REPAIR_TIMEOUT_S
             pending = degraded_ids if self._timing.now() < deadline else []
 
     def _update_states(self, client: NodeClient, ids: Sequence[str]) -> None:
-        states = client.request("POST", "/v1/scrub/files", body={"ids": ids}).json()["states"]
+        states = client.call(api.scrub.get_file_states(api.scrub.FileIds(list(ids)))).value.states
         for file_id, state in zip(ids, states, strict=True):
-            self._files[file_id]["state"] = "repaired" if state == "healthy" else state
+            self._files[file_id].state = "repaired" if state == "healthy" else state
 
-    def result(self) -> dict[str, Any]:
-        tables = sorted(self._tables.items())
-        return {
-            "rows": self._rows,
-            "bytes": self._bytes,
-            "files": sorted(self._files.values(), key=lambda file: (file["bucket"], file["key"])),
-            "tables": [{"member": m, "table": t, "corrupt_rows": n} for (m, t), n in tables],
-            "unverified": dict(sorted(self._unverified.items())),
-        }
+    def result(self) -> _Result:
+        files = sorted(self._files.values(), key=lambda file: (file.bucket, file.key))
+        tables = [_Table(*names, count) for names, count in sorted(self._tables.items())]
+        return _Result(
+            self._rows, self._bytes, files, tables, dict(sorted(self._unverified.items()))
+        )
 
 
-def _exit_status(result: Json) -> int:
-    redundancy = result.get("redundancy", {"state": "healthy", "settled": True})
-    states = {subject["state"] for subject in (*result["files"], redundancy)}
-    if result["losses"] or states & {"lost", "unavailable"}:
+def _exit_status(result: _Result) -> int:
+    redundancy = result.redundancy
+    states = {*(file.state for file in result.files), redundancy.state if redundancy else ""}
+    if result.losses or states & {"lost", "unavailable"}:
         return EXIT_CRITICAL
-    is_clean = not (result["files"] or result["tables"] or result["unverified"])
-    return 0 if is_clean and redundancy["settled"] else EXIT_WARNING
+    is_clean = not (result.files or result.tables or result.unverified)
+    return 0 if is_clean and (not redundancy or redundancy.settled) else EXIT_WARNING
 
 
-def _print_result(result: Json) -> None:
-    for file in result["files"]:
+def _print_result(result: _Result) -> None:
+    for file in result.files:
         click.echo(escape_control_chars(_describe_file(file)))
-    for table in result["tables"]:
+    for table in result.tables:
         advice = "If the next scrub reports this again, replace that disk."
-        if table["table"] == "aside":
+        if table.table == "aside":
             advice = "Export its set-aside files with `dynamo aside export`, and discard them."
         click.echo(
             escape_control_chars(
-                f"{table['member']} has {format_count(table['corrupt_rows'], 'corrupt row')} in "
-                f"table {table['table']}. {advice}"
+                f"{table.member} has {format_count(table.corrupt_rows, 'corrupt row')} in "
+                f"table {table.table}. {advice}"
             )
         )
-    for member, reason in result["unverified"].items():
+    for member, reason in result.unverified.items():
         click.echo(escape_control_chars(f"{member} was not fully verified. {reason}"))
-    states = Counter(file["state"] for file in result["files"])
+    states = Counter(file.state for file in result.files)
     counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
     click.echo(
-        f"Verified {render_size(result['bytes'])} and {format_count(result['rows'], 'row')}. "
+        f"Verified {render_size(result.bytes)} and {format_count(result.rows, 'row')}. "
         f"Damaged files: {counts or 'none'}."
     )
-    if redundancy := result.get("redundancy"):
+    if redundancy := result.redundancy:
         click.echo(
             escape_control_chars(
-                " ".join([f"Redundancy: {redundancy['state']}.", *redundancy["reasons"]])
+                " ".join([f"Redundancy: {redundancy.state}.", *redundancy.reasons])
             )
         )
-    for loss in result["losses"]:
+    for loss in result.losses:
         click.echo(f"{escape_control_chars(loss)} No scrub can list them. See `dynamo doctor`.")
     for state, advice in _ADVICE.items():
         if state in states:
             click.echo(advice)
 
 
-def _describe_file(file: Json) -> str:
-    name = f"{file['bucket']}/{file['key']}"
-    if file["version_id"]:
-        name += f" (version {file['version_id']})"
-    elif file["is_internal"]:
+def _describe_file(file: _File) -> str:
+    name = f"{file.bucket}/{file.key}"
+    if file.version_id:
+        name += f" (version {file.version_id})"
+    elif file.is_internal:
         name += " (multipart upload or metadata)"
-    faults = " ".join(f"{member}: {fault}" for member, fault in sorted(file["faults"].items()))
-    return f"{file['state']:11}  {name}  {faults}"
+    faults = " ".join(f"{member}: {fault}" for member, fault in sorted(file.faults.items()))
+    return f"{file.state:11}  {name}  {faults}"

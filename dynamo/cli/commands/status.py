@@ -6,7 +6,18 @@ from email.utils import parsedate_to_datetime
 from typing import Any
 
 import click
+from msgspec.structs import replace
 
+from dynamo import api
+from dynamo.api.cluster import ClusterJson, MemberJson, ProcessJson
+from dynamo.api.problem_reports import (
+    BUCKET_NEAR_QUOTA,
+    HEALTH_UNKNOWN,
+    MAINTENANCE_PREFIXES,
+    MIGRATION_UNFINISHED,
+    REDUNDANCY_CODES,
+)
+from dynamo.api.problems import BaseProblemJson
 from dynamo.cli.backup.status_line import describe_last_backup
 from dynamo.cli.capacity import capacity_lines
 from dynamo.cli.deleted_buckets import fetch_deleted, print_deleted
@@ -16,7 +27,7 @@ from dynamo.cli.erasure_coding import fetch_codes, print_codes
 from dynamo.cli.health import (
     DISK_STATES,
     SLOW_STATES,
-    Json,
+    Diagnosis,
     describe_recovery,
     describe_ring_change,
     diagnose,
@@ -38,13 +49,6 @@ from dynamo.text.phrases import (
     render_latency,
     render_number,
     render_with_verb,
-)
-from dynamo.text.problem_reports import (
-    BUCKET_NEAR_QUOTA,
-    HEALTH_UNKNOWN,
-    MAINTENANCE_PREFIXES,
-    MIGRATION_UNFINISHED,
-    REDUNDANCY_CODES,
 )
 
 ROWS_MAX = 20
@@ -77,7 +81,6 @@ _CUT_OFF_STATES = {
 }
 
 COLUMNS = ("NODE", "ZONE", "STATE", "DISK", "REPLICAS", "HINTS", "VERSION")
-LATENCY_COLUMNS = {"PING": "round_trip", "SYNC": "sync", "P99": "p99"}
 
 
 @click.command()
@@ -101,7 +104,7 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     """
     client = session.client()
     response = client.fetch_cluster()
-    cluster = response.json()
+    cluster = response.value
     session.nodes.is_quiet = True  # From here on, the status itself says which nodes are unready.
     if session.as_json:
         status = exit_status(diagnose(session, client, cluster).problems)
@@ -110,111 +113,116 @@ def command(session: Session, everybody: bool, processes: bool) -> None:
     # A frozen member delays each of these requests.
     calls: list[Callable[[], Any]] = [
         lambda: diagnose(session, client, cluster),
-        lambda: client.request("GET", "/v1/deliveries").json(),
+        lambda: client.call(api.deliveries.list_all_deliveries()).value.deliveries,
         lambda: fetch_codes(client, with_savings=True),
         lambda: fetch_deleted(client),
-        lambda: client.request("GET", "/v1/room").json(),
+        lambda: client.call(api.cluster.get_room()).value,
     ]
     health, *contents = run_calls(calls)
-    diagnosis = health.result()
+    diagnosis: Diagnosis = health.result()
     problems = diagnosis.problems
-    members = [member for member in cluster["members"] if is_in_ring(member)]
-    members += ({**node, "objects": None, "hints": 0} for node in list_absent_evicted(cluster))
+    members = [member for member in cluster.members if is_in_ring(member)]
+    members += list_absent_evicted(cluster)
     messages = diagnosis.messages
-    worst_problem = next((problem for problem in messages if problem["severity"] in STYLES), None)
+    worst_problem = next((problem for problem in messages if problem.severity in STYLES), None)
     _print_headline(cluster, worst_problem, problems)
     if diagnosis.tolerance:
         print_text(diagnosis.tolerance)
-    for says in sorted({p["says"] for p in problems if p["code"] == MIGRATION_UNFINISHED}):
+    for says in sorted({p.says for p in problems if p.code == MIGRATION_UNFINISHED}):
         print_text(says)
-    for says in (p["says"] for p in problems if p["code"] == BUCKET_NEAR_QUOTA):
+    for says in (p.says for p in problems if p.code == BUCKET_NEAR_QUOTA):
         print_text(says)
     now = parsedate_to_datetime(response.headers["Date"]).timestamp()
     downtimes = {name: now - since for name, since in down_since(problems).items()}
     degraded_states = _find_degraded_states(members, problems)
     degraded_states |= _find_excluded_states(cluster, members, problems, degraded_states)
-    _print_nodes(members, downtimes, degraded_states, everybody or processes, processes)
-    _print_disks(members, cluster["evicted"], everybody)
-    if cluster["change"]:
-        print_text(describe_ring_change(cluster["change"]))
+    _print_nodes(cluster, members, downtimes, degraded_states, everybody or processes, processes)
+    _print_disks(members, cluster.evicted, everybody)
+    if cluster.change:
+        print_text(describe_ring_change(cluster.change))
     # A node answers no question about buckets if another store has refused it, or if it cannot
     # check the access key.
-    is_refused = any(p["code"] in ("store_collision", "cluster_secret_wrong") for p in problems)
+    is_refused = any(p.code in ("store_collision", "cluster_secret_wrong") for p in problems)
     with suppress(Failure) if is_refused else nullcontext():
         _print_contents(cluster, contents, now, everybody)
     _print_advice(session, messages, worst_problem)
     click.get_current_context().exit(exit_status(problems))
 
 
-def _print_contents(cluster: Any, outcomes: Sequence[Any], now: float, everybody: bool) -> None:
+def _print_contents(
+    cluster: ClusterJson, outcomes: Sequence[Any], now: float, everybody: bool
+) -> None:
     deliveries, codes, deleted_buckets, capacity = outcomes
-    print_deliveries(deliveries.result()["deliveries"], now, everything=everybody)
+    print_deliveries(deliveries.result(), now, everything=everybody)
     print_codes(codes.result(), show_all=everybody)
     print_deleted(deleted_buckets.result(), now, everything=everybody)
-    print_text(describe_last_backup(cluster["last_backup"]))
+    print_text(describe_last_backup(cluster.last_backup))
     for line in capacity_lines(capacity.result()):
         print_text(line)
 
 
-def _label_nodes(problems: Iterable[Any], labels: Mapping[str, str]) -> dict[str, str]:
+def _label_nodes(problems: Iterable[BaseProblemJson], labels: Mapping[str, str]) -> dict[str, str]:
     """Return the state of each node that has a problem whose code is in `labels`."""
-    return {p["about"]: labels[p["code"]] for p in problems if p["code"] in labels}
+    return {p.about: labels[p.code] for p in problems if p.code in labels}
 
 
-def _find_degraded_states(members: list[Any], problems: list[Any]) -> dict[str, str]:
+def _find_degraded_states(
+    members: list[MemberJson], problems: list[BaseProblemJson]
+) -> dict[str, str]:
     """Return the state to show for each node that is unknown, slow or faulty."""
-    healthy_nodes = {member["name"] for member in members if state_label(member) == "healthy"}
-    single_disk_nodes = {member["name"] for member in members if not member.get("disks")}
+    healthy_nodes = {member.name for member in members if state_label(member) == "healthy"}
+    single_disk_nodes = {member.name for member in members if not member.disks}
     expired_states = {
-        p["about"]: "certificate expired"
+        p.about: "certificate expired"
         for p in problems
-        if p["code"].endswith("certificate_ends") and p["severity"] == "bad"
+        if p.code.endswith("certificate_ends") and p.severity == "bad"
     }
     return (
-        _label_nodes((p for p in problems if p["about"] in healthy_nodes), _UNKNOWN_STATES)
+        _label_nodes((p for p in problems if p.about in healthy_nodes), _UNKNOWN_STATES)
         | _label_nodes(problems, SLOW_STATES)
         | _label_nodes(problems, _FAULT_STATES)
         | expired_states
-        | _label_nodes((p for p in problems if p["about"] in single_disk_nodes), DISK_STATES)
+        | _label_nodes((p for p in problems if p.about in single_disk_nodes), DISK_STATES)
     )
 
 
 def _find_excluded_states(
-    cluster: Mapping[str, Any],
-    members: list[Any],
-    problems: list[Any],
+    cluster: ClusterJson,
+    members: list[MemberJson],
+    problems: list[BaseProblemJson],
     degraded_states: Mapping[str, str],
 ) -> dict[str, str]:
     """Return the state to show for each node that is evicted, or cut off from the queried one."""
     causes = _label_nodes(problems, _CUT_OFF_STATES)
-    if cluster["node"] in causes:
-        return {member["name"]: "unknown" for member in members} | causes
-    states = causes | dict.fromkeys(cluster["incompatible"], "release refused")
+    if cluster.node in causes:
+        return {member.name: "unknown" for member in members} | causes
+    states = causes | dict.fromkeys(cluster.incompatible, "release refused")
     for member in members:
-        if is_evicted(cluster, name := member["name"]):
+        if is_evicted(cluster, name := member.name):
             state = "up" if is_running(member) else "down"
             states[name] = f"evicted, {causes.get(name) or degraded_states.get(name, state)}"
     return states
 
 
 def _print_headline(
-    cluster: Mapping[str, Any],
-    worst_problem: Mapping[str, Any] | None,
-    problems: Sequence[Mapping[str, Any]],
+    cluster: ClusterJson,
+    worst_problem: BaseProblemJson | None,
+    problems: Sequence[BaseProblemJson],
 ) -> None:
-    caveats = [p["says"] for p in problems if p["code"] in _CAVEAT_CODES]
+    caveats = [p.says for p in problems if p.code in _CAVEAT_CODES]
     headline = escape_control_chars(describe_recovery(cluster) or next(iter(caveats), "Healthy."))
     if worst_problem is not None:
         headline = click.style(
-            escape_control_chars(worst_problem["says"]), fg=STYLES[worst_problem["severity"]]
+            escape_control_chars(worst_problem.says), fg=STYLES[worst_problem.severity]
         )
-    click.echo(f"{escape_control_chars(cluster['cluster'])}: {headline}")
-    if worst_problem is not None and worst_problem["code"] in _EXPLAINED_CODES:
-        print_text(worst_problem["means"])  # It names the buckets.
+    click.echo(f"{escape_control_chars(cluster.cluster)}: {headline}")
+    if worst_problem is not None and worst_problem.code in _EXPLAINED_CODES:
+        print_text(worst_problem.means)  # It names the buckets.
 
 
 def _print_nodes(
-    members: Sequence[Mapping[str, Any]],
+    cluster: ClusterJson,
+    members: Sequence[MemberJson],
     downtimes: Mapping[str, float],
     degraded_states: Mapping[str, str],
     show_all: bool,
@@ -222,38 +230,36 @@ def _print_nodes(
 ) -> None:
     """Print the node table. `downtimes` are in seconds, and `degraded_states` are the labels of
     slow or failing nodes."""
-    states = {m["name"]: state_label(m, downtimes.get(m["name"])) for m in members}
+    states = {m.name: state_label(m, downtimes.get(m.name)) for m in members}
     states |= {name: state for name, state in degraded_states.items() if name not in downtimes}
-    healthy_names = [member["name"] for member in members if states[member["name"]] == "healthy"]
+    healthy_names = [member.name for member in members if states[member.name] == "healthy"]
     # Healthy nodes are listed next to a slow one, so that latencies can be compared.
     hides_healthy = not show_all and (
         len(healthy_names) > ROWS_MAX or (len(healthy_names) < len(members) and not degraded_states)
     )
-    has_processes = any("processes" in member for member in members)
+    has_processes = any(member.processes for member in members)
     rows = []
-    latency_columns = LATENCY_COLUMNS if any("round_trip" in member for member in members) else {}
     for member in members:
-        if not hides_healthy or states[member["name"]] != "healthy":
-            process_count = (str(len(processes_of(member))),) * has_processes
-            rows.append(_format_row(member, states[member["name"]], process_count, latency_columns))
-        for process in processes_of(member) if with_processes and "processes" in member else ():
+        if not hides_healthy or states[member.name] != "healthy":
+            process_count = [str(len(processes_of(member)))] if has_processes else []
+            is_absent = member in cluster.evicted_members
+            rows.append(_format_row(member, states[member.name], process_count, is_absent))
+        for process in processes_of(member) if with_processes and member.processes else ():
             # The zone and the disk are those of the node.
-            process_row = {**process, "name": f"  {process['name']}", "zone": "", "disk": None}
-            rows.append(_format_row(process_row, state_label(process), ("",), latency_columns))
+            process_row = replace(process, name=f"  {process.name}", zone="", disk=None)
+            rows.append(_format_row(process_row, state_label(process), ("",)))
     if rows:
-        header = COLUMNS + ("PROCESSES",) * has_processes + tuple(latency_columns)
+        header = (*COLUMNS, *(["PROCESSES"] if has_processes else []), "PING", "SYNC", "P99")
         print_table(header, rows, right="DISK REPLICAS HINTS PING SYNC P99 PROCESSES")
     if hides_healthy and healthy_names:
         print_text(f"{render_with_verb(healthy_names)} healthy (--all lists all nodes)")
 
 
-def _print_disks(
-    members: Sequence[Mapping[str, Any]], evicted: Sequence[str], show_all: bool
-) -> None:
+def _print_disks(members: Sequence[MemberJson], evicted: Sequence[str], show_all: bool) -> None:
     """Print the disk table. If there are many disks, healthy ones are omitted."""
     disks = list_disks(members)
     visible_disks = [
-        disk for disk in disks if show_all or len(disks) <= ROWS_MAX or disk[1]["state"] != "well"
+        disk for disk in disks if show_all or len(disks) <= ROWS_MAX or disk[1].state != "well"
     ]
     print_disks(visible_disks, evicted)
     if hidden_count := len(disks) - len(visible_disks):
@@ -263,32 +269,32 @@ def _print_disks(
 
 
 def _format_row(
-    member: Json, state: str, process_cells: Sequence[str], latency_columns: Mapping[str, str]
+    member: ProcessJson, state: str, process_cells: Sequence[str], is_absent: bool = False
 ) -> tuple[str, ...]:
-    disk = member.get("disk")
-    usage = f"{100 - 100 * disk['free'] / disk['size']:.0f} %" if disk and disk["size"] else MISSING
+    disk = member.disk
+    usage = f"{100 - 100 * disk.free / disk.size:.0f} %" if disk and disk.size else MISSING
     return (
-        member["name"],
-        member["zone"],
+        member.name,
+        member.zone,
         state,
         usage,
-        render_number(member.get("objects")),
-        render_number(member["hints"]) if member.get("hints") else MISSING,
-        member.get("version") or MISSING,
+        render_number(None if is_absent else member.objects),
+        render_number(member.hints) if member.hints and not is_absent else MISSING,
+        member.version or MISSING,
         *process_cells,
-        *(render_latency(member.get(field)) for field in latency_columns.values()),
+        *map(render_latency, (member.round_trip, member.sync, member.p99)),
     )
 
 
 def _print_advice(
-    session: Session, messages: Sequence[Mapping[str, Any]], worst_problem: Mapping[str, Any] | None
+    session: Session, messages: Sequence[BaseProblemJson], worst_problem: BaseProblemJson | None
 ) -> None:
     """Print the prominent problems, the remedies for the worst one, and the number of others."""
     for problem in messages:
-        if problem["code"].startswith(_PROMINENT_CODES) and problem is not worst_problem:
-            print_text(problem["says"])
-        if problem["code"] == "store_collision":
-            print_text(problem["means"])  # It describes both stores.
+        if problem.code.startswith(_PROMINENT_CODES) and problem is not worst_problem:
+            print_text(problem.says)
+        if problem.code == "store_collision":
+            print_text(problem.means)  # It describes both stores.
     if worst_problem is not None:
         _print_remedies(session, worst_problem)
     extra_count = len(messages) - (worst_problem is not None)
@@ -297,11 +303,11 @@ def _print_advice(
         click.echo(f"`dynamo doctor` shows {amount}.")
 
 
-def _print_remedies(session: Session, problem: Mapping[str, Any]) -> None:
+def _print_remedies(session: Session, problem: BaseProblemJson) -> None:
     """Print the remedies for a problem."""
-    if problem["do"]:
+    if problem.do:
         click.echo("What to do:")
-    for remedy in problem["do"]:
-        print_text(remedy["text"], prefix="  ")
-        if remedy["command"]:
-            click.echo(f"    {format_remedy_command(session, remedy['command'])}")
+    for remedy in problem.do:
+        print_text(remedy.text, prefix="  ")
+        if remedy.command:
+            click.echo(f"    {format_remedy_command(session, remedy.command)}")

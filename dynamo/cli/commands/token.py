@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from dynamo import api
 from dynamo.cli.support.command_aliases import AliasGroup
 from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.client.failure import EXIT_DENIED, Failure
@@ -64,7 +65,7 @@ def rotate(session: Session, conf: str | None, yes: bool) -> None:
 
 def _require_token(session: Session) -> None:
     try:
-        session.client().request("GET", "/v1/keys")
+        session.client().call(api.keys.list_keys())
     except Failure as failure:
         if failure.exit_code != EXIT_DENIED:
             raise
@@ -74,7 +75,7 @@ def _require_token(session: Session) -> None:
 
 def _send_token(session: Session, token: str) -> None:
     try:
-        session.client().request("PUT", "/v1/token", body={"token": token})
+        session.client().call(api.keys.replace_token(api.keys.NewTokenJson(token=token)))
     except Failure as failure:
         # The first attempt may have succeeded, so that the retry's old token was rejected.
         if not _is_token_accepted(
@@ -117,12 +118,12 @@ def _local_login(config: Config, ca: Path) -> Login:
 def _is_token_accepted(session: Session, target: Login, token: str) -> bool:
     login = Login(target.node, admin_token=token, ca=target.ca or session.login.ca)
     try:
-        response = NodeClient(NodeList(target.node, None), session.timing, login).request(
-            "GET", "/v1/access"
+        response = NodeClient(NodeList(target.node, None), session.timing, login).call(
+            api.access.get_access()
         )
     except Failure:
         return False
-    return bool(response.json()["client"] == "admin")
+    return bool(response.value.client == "admin")
 
 
 def _update_saved_login(session: Session, token: str) -> None:

@@ -3,10 +3,11 @@
 import shutil
 import sys
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 import click
 
+from dynamo import api
+from dynamo.api.traffic import BucketUsageJson, KeyUsageJson, UsageJson
 from dynamo.cli.support.session import Session, with_cluster
 from dynamo.cli.support.terminal import print_message, print_table
 from dynamo.features.usage.rules import (
@@ -37,8 +38,6 @@ _TITLES = {
     "bucket": {OTHER_BUCKETS: "(other or missing buckets)"},
 }
 
-Json = Mapping[str, Any]
-
 
 @click.command()
 @click.option("--once", is_flag=True, help="Print all rows once, then exit.")
@@ -51,8 +50,8 @@ def command(session: Session, once: bool) -> None:
     """
     client = session.client()
     while True:
-        response = client.request("GET", "/v1/usage")
-        usage = response.json()
+        response = client.call(api.traffic.get_usage({}))
+        usage = response.value
         remarks = _list_remarks(usage)
         if session.as_json:
             click.echo(response.body.rstrip())
@@ -69,34 +68,45 @@ def command(session: Session, once: bool) -> None:
         session.timing.sleep(REFRESH_S)
 
 
-def _print_usage(usage: Json, rows_max: int | None) -> None:
-    period = render_duration(usage["seconds"])
-    if not usage["keys"]:
+def _print_usage(usage: UsageJson, rows_max: int | None) -> None:
+    period = render_duration(usage.seconds)
+    if not usage.keys:
         click.echo(f"No requests in the last {period}.")
         return
     click.echo(f"The last {period}:")
     click.echo()
-    keys = _format_rows("key", usage["keys"], rows_max)
+    keys = _format_rows({row.key: row for row in usage.keys}, rows_max)
     print_table(("KEY", "REQUESTS", "ERRORS", "RECEIVED", "SENT"), keys, right=_NUMBERS)
-    _print_omitted(len(usage["keys"]) - len(keys))
-    if buckets := _format_rows("bucket", usage["buckets"], rows_max):
+    _print_omitted(len(usage.keys) - len(keys))
+    if buckets := _format_rows({row.bucket: row for row in usage.buckets}, rows_max):
         click.echo()
         print_table(("BUCKET", "REQUESTS", "ERRORS", "RECEIVED", "SENT"), buckets, right=_NUMBERS)
-        _print_omitted(len(usage["buckets"]) - len(buckets))
+        _print_omitted(len(usage.buckets) - len(buckets))
 
 
-def _format_rows(kind: str, rows: Sequence[Json], rows_max: int | None) -> list[Sequence[str]]:
-    counts = {row[kind]: Counts(*(row[f] for f in Counts.__struct_fields__)) for row in rows}
+def _format_rows(
+    rows: Mapping[str, KeyUsageJson | BucketUsageJson], rows_max: int | None
+) -> list[Sequence[str]]:
+    counts = {
+        label: Counts(row.requests, row.errors, row.received_bytes, row.sent_bytes)
+        for label, row in rows.items()
+    }
     shown_labels = set(select_busiest(counts, rows_max or len(rows)))
     return [
         (
-            _TITLES[kind].get(row[kind]) or format_access_key(row[kind], row.get("name", "")),
-            *(render_number(row["requests"]), render_number(row["errors"])),
-            *(render_size(row["received_bytes"]), render_size(row["sent_bytes"])),
+            _format_title(row),
+            *(render_number(row.requests), render_number(row.errors)),
+            *(render_size(row.received_bytes), render_size(row.sent_bytes)),
         )
-        for row in rows
-        if row[kind] in shown_labels
+        for label, row in rows.items()
+        if label in shown_labels
     ]
+
+
+def _format_title(row: KeyUsageJson | BucketUsageJson) -> str:
+    if isinstance(row, BucketUsageJson):
+        return _TITLES["bucket"].get(row.bucket, row.bucket)
+    return _TITLES["key"].get(row.key) or format_access_key(row.key, row.name)
 
 
 def _print_omitted(count: int) -> None:
@@ -104,16 +114,16 @@ def _print_omitted(count: int) -> None:
         click.echo(f"{render_number(count)} more; --once shows all.")
 
 
-def _list_remarks(usage: Json) -> list[str]:
+def _list_remarks(usage: UsageJson) -> list[str]:
     """Return a sentence for each reason why counts are missing."""
     nodes_by_reason: dict[str, list[str]] = {}
-    for node in usage["silent"]:
-        nodes_by_reason.setdefault(node["why"], []).append(node["node"])
+    for node in usage.silent:
+        nodes_by_reason.setdefault(node.why, []).append(node.node)
     remarks = [
         f"The counts of {render_names(nodes)} are missing ({reason})."
         for reason, nodes in nodes_by_reason.items()
     ]
-    if usage["started"]:
-        started = render_with_verb(usage["started"], "has", "have")
+    if usage.started:
+        started = render_with_verb(usage.started, "has", "have")
         remarks.append(f"{started} started in this period, and earlier requests are not counted.")
     return remarks

@@ -5,6 +5,7 @@ from datetime import datetime
 
 import click
 
+from dynamo import api
 from dynamo.cli.support.command_aliases import AliasGroup
 from dynamo.cli.support.option_types import RETENTION
 from dynamo.cli.support.path_arguments import STORED_PATH, parse_path
@@ -79,7 +80,7 @@ def remove_uploads(
         confirm(f"Remove {count} of {names}, even if still running?", yes)
     for upload in uploads:
         try:
-            client.request("DELETE", upload.url)
+            client.call(api.uploads.delete_upload(*upload.file, {"upload": upload.id}))
         except Failure as failure:
             if failure.code != "no_such_upload":
                 raise

@@ -68,16 +68,16 @@ def command(session: Session, timeout: float) -> None:
     if session.as_json:
         session.print_response(response)
     if not session.nodes.has_seed_responded:
-        node_name = escape_control_chars(response.json()["node"])
+        node_name = escape_control_chars(response.value.node)
         click.echo(
             f"{display_url(session.login.node)} is not responding. Asked {node_name} instead.",
             err=True,
         )
-    evicted_nodes = list_absent_evicted(response.json())
+    evicted_nodes = list_absent_evicted(response.value)
     has_absent_node = evicted_nodes or not session.nodes.has_seed_responded
     subject = "The other nodes" if has_absent_node else "All nodes"
     for node in evicted_nodes:
-        click.echo(describe_absence(response.json(), node["name"]), err=True)
+        click.echo(describe_absence(response.value, node.name), err=True)
     if caveats:
         click.echo(escape_control_chars(" ".join([f"{subject} are up.", *caveats])), err=True)
     elif not session.as_json:

@@ -8,7 +8,10 @@ from typing import TYPE_CHECKING
 
 import click
 
+from dynamo import api
+from dynamo.api.events import NoticeJson
 from dynamo.cli.support.session import Session, with_cluster
+from dynamo.client.calls import decode_reply
 from dynamo.client.node_client import read_all
 from dynamo.text.phrases import escape_control_chars, render_local_time
 
@@ -33,7 +36,7 @@ def command(session: Session) -> None:
     printed_events = deque[bytes](maxlen=HISTORY_MAX)
     event_count = INITIAL_EVENTS
     while True:
-        stream = client.exchange("GET", "/v1/events", {}, lambda response: response)
+        stream = client.exchange("GET", api.events.get_events.path, {}, lambda response: response)
         if stream.status != 200:
             raise client.make_failure(read_all(stream))
         # A new stream has no history, so fetch earlier or missed events separately.
@@ -52,12 +55,14 @@ def command(session: Session) -> None:
 
 
 def _print_missed_events(session: Session, event_count: int, printed_events: deque[bytes]) -> None:
-    response = session.client().request("GET", "/v1/events", {"past": event_count})
+    response = session.client().call(api.events.get_events({"past": event_count}))
     # After a failover, the same events may have slightly different timestamps.
-    latest_at = max((json.loads(event)["at"] for event in printed_events), default="")
-    for event in reversed(response.json()["events"]):
-        if event["at"] > latest_at:
-            payload = json.dumps(event, ensure_ascii=False, separators=(",", ":"))
+    latest_at = max((decode_reply(event, NoticeJson).at for event in printed_events), default="")
+    for event, sent in reversed(
+        [*zip(response.value.events, response.json()["events"], strict=True)]
+    ):
+        if event.at > latest_at:
+            payload = json.dumps(sent, ensure_ascii=False, separators=(",", ":"))
             _print_event(session, payload.encode(), printed_events)
 
 
@@ -80,6 +85,6 @@ def _print_event(session: Session, event: bytes, printed_events: deque[bytes]) -
     if session.as_json:
         click.echo(event)
         return
-    notice = json.loads(event)
-    event_time = render_local_time(notice["at"], session.timing.wall(), with_seconds=True)
-    click.echo(f"{event_time}  {escape_control_chars(notice['text'])}")
+    notice = decode_reply(event, NoticeJson)
+    event_time = render_local_time(notice.at, session.timing.wall(), with_seconds=True)
+    click.echo(f"{event_time}  {escape_control_chars(notice.text)}")

@@ -3,20 +3,22 @@
 import json
 import os
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Literal
 
 import click
 
+from dynamo import api
+from dynamo.api.webhooks import NewRuleJson, NewWebhookJson, RuleJson
 from dynamo.cli.deliveries.status_client import fetch_deliveries
-from dynamo.cli.deliveries.status_table import Json, print_deliveries
+from dynamo.cli.deliveries.status_table import print_deliveries
 from dynamo.cli.support.command_aliases import AliasGroup
 from dynamo.cli.support.option_types import SECONDS
+from dynamo.cli.support.originals import Originals
 from dynamo.cli.support.path_arguments import BUCKET_NAME, STORED_PATH, parse_path
 from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.cli.support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.login import read_ca
-from dynamo.client.node_client import quote_segment
 from dynamo.text.phrases import escape_control_chars, render_names
 
 _VARIABLES = {"token": "DYNAMO_WEBHOOK_TOKEN", "secret": "DYNAMO_WEBHOOK_SECRET"}
@@ -40,12 +42,12 @@ def with_webhook_options(subcommand: Callable[..., Any]) -> Callable[..., Any]:
     return subcommand
 
 
-def _make_webhook_body(url: str, ca: str | None, **options: Any) -> dict[str, Any]:
+def _make_webhook_body(url: str, ca: str | None, **options: Any) -> NewWebhookJson:
     """Build the request body for a webhook from the options that the user set."""
     secrets = {field: os.environ.get(variable) for field, variable in _VARIABLES.items()}
     body = {"url": url, "ca": ca and read_ca(ca), **options}
     body |= {field: secret and secret.strip("\ufeff \t\r\n") for field, secret in secrets.items()}
-    return {field: value for field, value in body.items() if value is not None}
+    return NewWebhookJson(**{field: value for field, value in body.items() if value is not None})
 
 
 @click.group(cls=AliasGroup)
@@ -65,7 +67,12 @@ def command() -> None:
 @with_webhook_options
 @with_cluster
 def add(
-    session: Session, place: str, target: str, suffix: str, only: str | None, **options: Any
+    session: Session,
+    place: str,
+    target: str,
+    suffix: str,
+    only: Literal["created", "deleted"] | None,
+    **options: Any,
 ) -> None:
     """Post an event to a URL for every future change to a bucket.
 
@@ -78,14 +85,14 @@ def add(
     source = parse_path(place)
     name = target
     if "://" in target:
-        body = {**_make_webhook_body(target, **options), "only_for": source.bucket}
-        name = client.request("POST", "/v1/webhooks", body=body).json()["name"]
+        body = _make_webhook_body(target, only_for=source.bucket, **options)
+        name = client.call(api.webhooks.post_webhook(body)).value.name
     elif any(value is not None for value in options.values()):
         raise click.UsageError(
             "These options require a URL. For a named webhook, use `dynamo webhook allow`."
         )
-    rule = {"webhook": name, "prefix": source.key, "suffix": suffix, "events": only and [only]}
-    response = client.request("POST", _rules_path(source.bucket), body=rule)
+    rule = NewRuleJson(name, source.key, suffix, [only] if only else None)
+    response = client.call(api.webhooks.add_webhook_rule(source.bucket, rule))
     message = f"The webhook {name} now receives events for {source}."
     session.report_result(response, f"{message} `dynamo webhook ls` shows the delivery status.")
 
@@ -96,23 +103,25 @@ def add(
 def list_webhooks(session: Session, bucket: str) -> None:
     """List webhooks and their delivery lag. Omitting BUCKET requires the admin token."""
     client = session.client()
+    original = Originals(client, is_needed=session.as_json)
     states = fetch_deliveries(client, bucket, "webhook")
     rules = [
-        {"bucket": name, **rule}
-        for name in sorted({state["bucket"] for state in states})
-        for rule in client.request("GET", _rules_path(name)).json()["rules"]
+        (name, rule)
+        for name in sorted({state.bucket for state in states})
+        for rule in client.call(api.webhooks.list_webhook_rules(name)).value.rules
     ]
-    webhooks = [] if bucket else client.request("GET", "/v1/webhooks").json()["webhooks"]
+    webhooks = [] if bucket else client.call(api.webhooks.list_webhooks()).value.webhooks
     if session.as_json:
-        output = {"rules": rules, "deliveries": states, "webhooks": webhooks}
-        click.echo(json.dumps(output, ensure_ascii=False))
+        documents = [{"bucket": name, **original(rule)} for name, rule in rules]
+        output = {"rules": documents, "deliveries": states, "webhooks": webhooks}
+        click.echo(json.dumps(output, ensure_ascii=False, default=original))
         return
-    used_names = {rule["webhook"] for rule in rules}
-    rows = [_describe_rule(rule) for rule in rules]
+    used_names = {rule.webhook for _, rule in rules}
+    rows = [_describe_rule(name, rule) for name, rule in rules]
     rows += [
-        (webhook["name"], webhook["address"], "no bucket", "")
+        (webhook.name, webhook.address, "no bucket", "")
         for webhook in webhooks
-        if webhook["name"] not in used_names
+        if webhook.name not in used_names
     ]
     if not rows:
         click.echo(
@@ -125,10 +134,10 @@ def list_webhooks(session: Session, bucket: str) -> None:
         print_deliveries(states, session.timing.wall(), everything=True)
 
 
-def _describe_rule(rule: Json) -> tuple[str, str, str, str]:
-    events = ", ".join(_EVENT_LABELS.get(event, event) for event in rule["events"])
-    files = f"{rule['bucket']}/{rule['prefix']}*{rule['suffix']}"
-    return rule["webhook"], rule["address"] or "unknown", files, events
+def _describe_rule(bucket: str, rule: RuleJson) -> tuple[str, str, str, str]:
+    events = ", ".join(_EVENT_LABELS.get(event, event) for event in rule.events)
+    files = f"{bucket}/{rule.prefix}*{rule.suffix}"
+    return rule.webhook, rule.address or "unknown", files, events
 
 
 @command.command("rm")
@@ -140,7 +149,7 @@ def remove(session: Session, bucket: str, name: str, yes: bool) -> None:
     """Stop sending a bucket's events to a webhook. NAME is required if it has several."""
     client = session.client()
     used_names = sorted(
-        {rule["webhook"] for rule in client.request("GET", _rules_path(bucket)).json()["rules"]}
+        {rule.webhook for rule in client.call(api.webhooks.list_webhook_rules(bucket)).value.rules}
     )
     if not used_names or name not in ("", *used_names):
         raise Failure(
@@ -153,9 +162,9 @@ def remove(session: Session, bucket: str, name: str, yes: bool) -> None:
         )
     name = name or used_names[0]
     states = fetch_deliveries(client, bucket, "webhook")
-    if any(state["target"] == name and state["state"] != "current" for state in states):
+    if any(state.target == name and state.state != "current" for state in states):
         confirm(f"Any undelivered events for {name} will be discarded. Remove the webhook?", yes)
-    response = client.request("DELETE", f"{_rules_path(bucket)}/{quote_segment(name)}")
+    response = client.call(api.webhooks.remove_webhook_rules(bucket, name))
     session.report_result(
         response, f"{name} no longer receives events for {escape_control_chars(bucket)}."
     )
@@ -173,10 +182,10 @@ def allow(session: Session, name: str, url: str, **options: Any) -> None:
     add`. Omitted options are unchanged.
     """
     body = _make_webhook_body(url, **options)
-    response = session.client().request("PUT", f"/v1/webhooks/{quote_segment(name)}", body=body)
+    response = session.client().call(api.webhooks.put_webhook(name, body))
     message = f"To send a bucket's events to it, run:  dynamo webhook add BUCKET {name}"
     session.report_result(
-        response, message if response.json()["only_for"] is None else "The webhook was updated."
+        response, message if response.value.only_for is None else "The webhook was updated."
     )
 
 
@@ -188,19 +197,14 @@ def forget(session: Session, name: str, yes: bool) -> None:
     """Delete a registered webhook and its token."""
     client = session.client()
     if all(
-        webhook["name"] != name
-        for webhook in client.request("GET", "/v1/webhooks").json()["webhooks"]
+        webhook.name != name for webhook in client.call(api.webhooks.list_webhooks()).value.webhooks
     ):
         raise Failure(f"There is no webhook {escape_control_chars(name)}.", EXIT_NOT_FOUND)
     states = fetch_deliveries(client, "", "webhook")
-    if buckets := sorted({state["bucket"] for state in states if state["target"] == name}):
+    if buckets := sorted({state.bucket for state in states if state.target == name}):
         confirm(
             f"Event delivery for {escape_control_chars(render_names(buckets))} will stop. "
             "Delete the webhook?",
             yes,
         )
-    client.request("DELETE", f"/v1/webhooks/{quote_segment(name)}")
-
-
-def _rules_path(bucket: str) -> str:
-    return f"/v1/buckets/{quote_segment(bucket)}/webhooks"
+    client.call(api.webhooks.delete_webhook(name))

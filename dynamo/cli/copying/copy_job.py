@@ -3,6 +3,7 @@
 import os
 from contextlib import ExitStack
 
+from dynamo import api
 from dynamo.cli.copying.comparison import equals_local_file, equals_stored_file
 from dynamo.cli.copying.job import Job, Result
 from dynamo.cli.copying.local_upload import check_readable, upload_path
@@ -17,10 +18,10 @@ from dynamo.cli.support.local_target import (
     open_stream,
 )
 from dynamo.cli.support.session import warn
+from dynamo.client.calls import NodeAnswer, quote_segment
 from dynamo.client.download import Download
 from dynamo.client.failure import Failure
 from dynamo.client.multipart import UploadTarget
-from dynamo.client.node_client import NodeAnswer, quote_segment
 from dynamo.client.paths import StoredPath
 from dynamo.client.stored_copy import StoredCopy
 from dynamo.client.upload import Uploader
@@ -93,7 +94,10 @@ class CopyJob(Job):
         version = self._options.version or None
         if item.file is not None and version is None:
             return item.file
-        return read_file_state(self._client, source, version=version) or StoredFile()
+        return (
+            read_file_state(self._client, source, {"version": version} if version else {})
+            or StoredFile()
+        )
 
     def _check_transfer(self, item: Item) -> int:
         """Raise the `Failure` that a transfer can be seen to meet, or return its size."""
@@ -116,10 +120,10 @@ class CopyJob(Job):
         A node refuses a condition that it cannot enforce, so that also suits an unknown bucket.
         """
         bucket = self._plan.targets and self._plan.targets.bucket
-        if not bucket or (bucket["conflicts"], bucket["quorum"]) == ("latest", "strict"):
+        if not bucket or (bucket.conflicts, bucket.quorum) == ("latest", "strict"):
             return _IF_ABSENT
-        url = target.url_with(**MAJORITY_READ)
-        response = self._client.request("GET", url, headers=_IF_ABSENT, accept=(404,))
+        read = api.files.get_object(*target, MAJORITY_READ)
+        response = self._client.call(read, headers=_IF_ABSENT, accept=(404,))
         if response.status != 404:
             raise Failure(f"{target} exists.", code="file_exists")
         # With this context, a file that appears meanwhile becomes a sibling.

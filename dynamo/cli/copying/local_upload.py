@@ -8,8 +8,8 @@ import sys
 import click
 
 from dynamo.cli.support.session import warn
+from dynamo.client.calls import NodeAnswer
 from dynamo.client.multipart import UploadTarget
-from dynamo.client.node_client import NodeAnswer
 from dynamo.client.upload import Uploader, UploadObserver
 from dynamo.client.upload_source import ProgressCallback, unreadable_file_error
 from dynamo.text.media_types import guess_media_type

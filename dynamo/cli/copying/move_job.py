@@ -3,15 +3,17 @@
 import shlex
 from contextlib import suppress
 from math import ceil
-from typing import Any
 
 import click
 
+from dynamo import api
+from dynamo.api.copies import MovedFile
 from dynamo.cli.copying.job import Job, Result
 from dynamo.cli.copying.plan import Item, Plan
 from dynamo.cli.path_lookup import StoredFile, inspect_file, read_file_state
 from dynamo.cli.support.path_arguments import Probe
 from dynamo.cli.support.session import Session, confirm, warn
+from dynamo.client.calls import Answer
 from dynamo.client.failure import Failure
 from dynamo.client.paths import StoredPath
 from dynamo.client.stored_move import require_source_deleted, send_move
@@ -77,7 +79,7 @@ class MoveJob(Job):
         is_dry = self._options.dry_run
         if item.is_folder_marker and not file.has_siblings:
             if not is_dry:
-                self._client.request("DELETE", source.url)
+                self._client.call(api.files.delete_object(*source, {}))
             return None
         existing = item.existing_target if self._options.no_clobber else None
         # Only the node can tell whether an equal target is the copy of an interrupted run.
@@ -89,11 +91,14 @@ class MoveJob(Job):
             raise _siblings_error(source)
         if file.size is None:  # A lost file must not replace an intact one.
             file = read_file_state(self._client, source) or file
-        result = {"size": file.size or 0} if is_dry else self._move(source, target, bool(existing))
-        on_progress(result["size"])
-        return "moved", result
+        if is_dry:
+            on_progress(file.size or 0)
+            return "moved", {"size": file.size or 0}
+        response = self._move(source, target, bool(existing))
+        on_progress(response.value.size)
+        return "moved", response.json()
 
-    def _move(self, source: StoredPath, target: StoredPath, resume: bool) -> dict[str, Any]:
+    def _move(self, source: StoredPath, target: StoredPath, resume: bool) -> Answer[MovedFile]:
         try:
             response = send_move(
                 self._client, source, target, overwrite=self._overwrites, resume=resume
@@ -108,26 +113,25 @@ class MoveJob(Job):
                 )
                 raise Failure(message, code="file_exists", document=failure.document) from None
             raise
-        result: dict[str, Any] = response.json()
-        for warning in result.get("warnings", ()):
+        for warning in response.value.warnings or ():
             warn(f"{target}: {escape_control_chars(warning)}")
         try:
             require_source_deleted(response, target)
         except Failure as failure:
             failure.document = response.body if self._as_json else b""
             raise
-        return result
+        return response
 
     def _warn_of_replicas(self, large_bytes: int) -> None:
         """Warn if large files go to a bucket with erasure coding, where they begin as replicas."""
         with suppress(Failure):  # The move needs no permission to see the bucket.
-            code = self._client.request("GET", f"{self._target.bucket_url}/code").json()
-            if code["in_use"] != "off":
+            code = self._client.call(api.erasure_coding.get_code(self._target.bucket, {})).value
+            if code.in_use != "off":
                 warn(
                     "Moved files are stored as full replicas until erasure coding converts them, "
-                    f"after {format_seconds(code['after_s'])}. Until then they need "
-                    f"{render_size(large_bytes * code['copies'])} of disk space instead of "
-                    f"{render_size(large_bytes * code['disk_per_byte'])}. If space is short, move "
+                    f"after {format_seconds(code.after_s)}. Until then they need "
+                    f"{render_size(large_bytes * code.copies)} of disk space instead of "
+                    f"{render_size(large_bytes * code.disk_per_byte)}. If space is short, move "
                     "a part at a time."
                 )
 
@@ -147,9 +151,9 @@ class MoveJob(Job):
         """Name a quota that suffices even if the sources stay as old versions."""
         quota = "SIZE"
         with suppress(Failure):
-            bucket = self._client.request("GET", self._target.bucket_url).json()
+            bucket = self._client.call(api.buckets.get_bucket(self._target.bucket)).value
             # The count of bytes may lag behind.
-            used_bytes = max(bucket["max_bytes"] or 0, bucket["bytes"] or 0)
+            used_bytes = max(bucket.max_bytes or 0, bucket.bytes or 0)
             quota = f"{ceil((used_bytes + remaining_bytes) / MIB)}MiB"
         name = shlex.quote(escape_control_chars(self._target.bucket))
         return (

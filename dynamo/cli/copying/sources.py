@@ -62,7 +62,7 @@ class Sources:
     def list_files(self, folder: StoredPath) -> Iterator[tuple[str, StoredFile]]:
         """Yield the files that are not excluded, with their paths below the folder."""
         for entry in list_folder(self._client, folder):
-            name = entry["key"][len(folder.key) :]
+            name = entry.key[len(folder.key) :]
             if not self.exclusions.covers(folder, name):
                 yield name, StoredFile.from_entry(entry)
 

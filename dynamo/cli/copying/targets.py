@@ -2,9 +2,10 @@
 
 from collections.abc import Sequence
 from functools import cached_property
-from typing import Any
-from urllib.parse import quote, urlencode
 
+from dynamo import api
+from dynamo.api.buckets import BucketJson
+from dynamo.api.files import FilePageJson, GetQuery, ListQuery
 from dynamo.cli.copying.listing_cursor import ListingCursor
 from dynamo.cli.path_lookup import StoredFile, has_folder, read_file_state
 from dynamo.cli.support.session import warn
@@ -13,7 +14,7 @@ from dynamo.client.network_errors import NetworkError
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import PAGE_SIZE, StoredPath
 
-MAJORITY_READ = {"quorum": "strict", "r": "quorum"}
+MAJORITY_READ: GetQuery = {"quorum": "strict", "r": "quorum"}
 """A fallback or a single replica could miss a file, or show content that has been replaced."""
 
 
@@ -32,7 +33,7 @@ class TargetFiles:
         self._roots = roots
         self._scope = roots[0] if len(roots) == 1 else target
         self._may_skip = may_skip
-        self._quorum: dict[str, Any] = MAJORITY_READ if may_skip else {}
+        self._quorum: GetQuery = MAJORITY_READ if may_skip else {}
         self._cursor = ListingCursor(self._fetch_page)
         reads_first = len(roots) == 1 and not (self._scope.is_folder or may_skip)
         self._ways = ["read", "list"] if reads_first else ["list", "read"]
@@ -41,9 +42,11 @@ class TargetFiles:
         """Why the targets are unknown, although the key may look at them."""
 
     @cached_property
-    def bucket(self) -> dict[str, Any]:
+    def bucket(self) -> BucketJson | None:
         """The properties of the bucket, or none if the key may not see them."""
-        return self._client.get_json_or_none(self._scope.bucket_url, (401, 403)) or {}
+        return self._client.fetch_or_none(
+            api.buckets.get_bucket(self._scope.bucket), accept=(401, 403)
+        )
 
     @cached_property
     def may_have_siblings(self) -> bool:
@@ -56,9 +59,9 @@ class TargetFiles:
         except Failure as failure:
             self._drop_way(failure)
             return False
-        if any(entry.get("versions", 1) > 1 for entry in page["objects"]):
+        if any(entry.versions > 1 for entry in page.objects):
             return True
-        return bool(page.get("next")) and self.bucket.get("conflicts") != "latest"
+        return bool(page.next) and not (self.bucket and self.bucket.conflicts == "latest")
 
     def find(self, path: StoredPath) -> StoredFile | None:
         """Return a file that is shown to exist. None does not prove that there is none."""
@@ -71,16 +74,16 @@ class TargetFiles:
         """Tell whether the only target is also a folder. Raise `Failure` if that is unknown."""
         if retries:
             return has_folder(self._client, self._scope)
-        query = urlencode({"prefix": self._scope.as_folder().key, "limit": 1}, quote_via=quote)
+        query: ListQuery = {"prefix": self._scope.as_folder().key, "limit": 1}
         is_refused = self._named_files and self._is_refused
         try:
-            key = is_refused and self._client.get_once("/v1/access").json().get("key")
-            if key and key["rights"] and not key.get("policy"):
+            key = is_refused and self._client.call_once(api.access.get_access()).value.key
+            if key and key.rights and not key.policy:
                 return False  # Only a policy can allow listing without reading. Spare the 403.
-            response = self._client.get_once(f"{self._scope.bucket_url}/objects?{query}")
+            response = self._client.call_once(api.files.list_objects(self._scope.bucket, query))
         except NetworkError, Failure:
             return False
-        return response.status == 200 and bool(response.json()["objects"])
+        return response.status == 200 and bool(response.value.objects)
 
     @cached_property
     def _named_files(self) -> dict[StoredPath, StoredFile | None]:
@@ -96,7 +99,7 @@ class TargetFiles:
                     return None if entry is None else StoredFile.from_entry(entry)
                 if may_read:
                     return read_file_state(
-                        self._client, path, has_content=self._may_skip, **self._quorum
+                        self._client, path, self._quorum, has_content=self._may_skip
                     )
                 return None
             except UnicodeEncodeError:  # The transfer reports an invalid name.
@@ -126,7 +129,12 @@ class TargetFiles:
         elif not self._ways or any(root.is_folder for root in self._roots):
             self.failure = failure
 
-    def _fetch_page(self, start_after: str) -> Any:
-        query = {"prefix": self._scope.key, "start_after": start_after, **self._quorum}
-        url = f"{self._scope.bucket_url}/objects"
-        return self._client.request("GET", url, {**query, "limit": PAGE_SIZE}).json()
+    def _fetch_page(self, start_after: str) -> FilePageJson:
+        query: ListQuery = {
+            "prefix": self._scope.key,
+            "start_after": start_after,
+            "limit": PAGE_SIZE,
+        }
+        if self._may_skip:
+            query |= {"quorum": "strict", "r": "quorum"}
+        return self._client.call(api.files.list_objects(self._scope.bucket, query)).value

@@ -2,14 +2,19 @@
 
 import json
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
+import msgspec
+from msgspec import to_builtins
 
+from dynamo import api
+from dynamo.api.disks import SalvageProgress, UnlistedFile
 from dynamo.cli.support.session import Session
 from dynamo.cli.support.terminal import ProgressBar
+from dynamo.client.calls import NodeAnswer, encode_body, url_of
 from dynamo.client.failure import Failure
-from dynamo.client.node_client import NodeAnswer, NodeClient, read_all
+from dynamo.client.node_client import NodeClient, read_all
 from dynamo.text.phrases import escape_control_chars, format_count
 
 if TYPE_CHECKING:
@@ -18,39 +23,42 @@ if TYPE_CHECKING:
 
 def run_salvage(session: Session, client: NodeClient, node: str, folder: str) -> None:
     """Run a salvage on a node and print the result. Raises `Failure` if it is incomplete."""
-    progress: dict[str, Any] = {}
-    unlisted_files: dict[str, dict[str, str]] = {}
+    progress = SalvageProgress()
+    unlisted_files: dict[str, UnlistedFile] = {}
 
     def read_progress(response: StreamedResponse) -> NodeAnswer | None:
+        nonlocal progress
         if response.status != 200:
             return read_all(response)
         with ProgressBar(session.timing) as bar, suppress(OSError, ValueError):
             for line in response.lines():
-                progress.update(json.loads(line))
+                progress = msgspec.json.decode(line, type=SalvageProgress)
                 unlisted_files.update(
-                    (_format_file(file), file) for file in progress["unlisted_files"]
+                    (_format_file(file), file) for file in progress.unlisted_files
                 )
                 bar.show(_describe_progress(progress))
         return None
 
-    body = json.dumps({"node": node, "folder": folder}).encode()
+    call = api.disks.salvage_disk(api.disks.SalvageRequest(node, folder))
+    body = encode_body(call.arguments["body"])
     headers = {"Content-Type": "application/json", "Content-Length": str(len(body))}
     refusal = client.exchange(
-        "POST", "/v1/disks/salvage", headers, read_progress, lambda: [body], repeat=False
+        call.route.method, url_of(call), headers, read_progress, lambda: [body], repeat=False
     )
     if refusal is not None:
         raise client.make_failure(refusal)
-    if not progress.get("is_done"):
+    if not progress.is_done:
         raise Failure("The salvage was interrupted. Run the command again to finish it.")
     if session.as_json:
-        click.echo(json.dumps({**progress, "unlisted_files": list(unlisted_files.values())}))
+        total = msgspec.structs.replace(progress, unlisted_files=list(unlisted_files.values()))
+        click.echo(json.dumps(to_builtins(total)))
     else:
         for name in unlisted_files:
             click.echo(f"Not salvaged: {escape_control_chars(name)}")
         click.echo(_describe_progress(progress))
-    for reason in progress["errors"]:
+    for reason in progress.errors:
         click.echo(escape_control_chars(reason), err=True)
-    if progress["errors"]:
+    if progress.errors:
         raise Failure("The salvage is incomplete. Keep the disk, fix what you can, and try again.")
     if unlisted_files:
         raise Failure(
@@ -62,12 +70,14 @@ def run_salvage(session: Session, client: NodeClient, node: str, folder: str) ->
     click.echo("Keep the disk until `dynamo scrub` finds no damaged file.", err=True)
 
 
-def _format_file(file: dict[str, str]) -> str:
-    path = f"{file['bucket']}/{file['key']}"
-    return path if file["version"] in ("", "null") else f"{path} (version {file['version']})"
+def _format_file(file: UnlistedFile) -> str:
+    path = f"{file.bucket}/{file.key}"
+    return path if file.version in ("", "null") else f"{path} (version {file.version})"
 
 
-def _describe_progress(progress: dict[str, Any]) -> str:
-    examined, chunks = (format_count(progress[name], "chunk") for name in ("examined", "chunks"))
-    fragments = format_count(progress["fragments"], "fragment")
+def _describe_progress(progress: SalvageProgress) -> str:
+    examined, chunks = (
+        format_count(count, "chunk") for count in (progress.examined, progress.chunks)
+    )
+    fragments = format_count(progress.fragments, "fragment")
     return f"Examined {examined}. Salvaged {chunks} and {fragments}."

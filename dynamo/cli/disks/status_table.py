@@ -1,45 +1,43 @@
 """The table of disks in `dynamo disk list` and `dynamo status`."""
 
-from collections.abc import Container, Iterable, Mapping
-from typing import Any
+from collections.abc import Container, Iterable
 
+from dynamo.api.cluster import DiskJson, MemberJson
 from dynamo.cli.support.terminal import print_table
 from dynamo.text.phrases import MISSING, render_number, render_size
-
-Json = Mapping[str, Any]
 
 COLUMNS = ("NODE", "DISK", "STATE", "SIZE", "FREE", "USED", "REPLICAS")
 
 _STATE_LABELS = {"well": "healthy", "away": "down", "restoring": "recovering"}
 
 
-def list_disks(members: Iterable[Json]) -> list[tuple[str, Json]]:
+def list_disks(members: Iterable[MemberJson]) -> list[tuple[str, DiskJson]]:
     """Return (node name, disk) pairs from the members in `GET /v1/cluster`."""
-    return [(member["name"], disk) for member in members for disk in member.get("disks", ())]
+    return [(member.name, disk) for member in members for disk in (member.disks or ())]
 
 
-def print_disks(disks: Iterable[tuple[str, Json]], evicted: Container[str] = ()) -> None:
-    if rows := [_format_row(node, disk, disk["name"] in evicted) for node, disk in disks]:
+def print_disks(disks: Iterable[tuple[str, DiskJson]], evicted: Container[str] = ()) -> None:
+    if rows := [_format_row(node, disk, disk.name in evicted) for node, disk in disks]:
         print_table(COLUMNS, rows, right="SIZE FREE USED REPLICAS")
 
 
-def _format_row(node: str, disk: Json, is_evicted: bool) -> tuple[str, ...]:
-    state = _STATE_LABELS.get(disk["state"]) or str(disk["state"])
+def _format_row(node: str, disk: DiskJson, is_evicted: bool) -> tuple[str, ...]:
+    state = _STATE_LABELS.get(disk.state) or str(disk.state)
     state = "evicted" if is_evicted and state in ("joining", "down") else state
-    free_bytes = disk["free"]
-    if disk["fault"]:
-        fault = disk["fault"].partition(":")[0].partition(",")[0]
-        state = f"{fault}, {state}" if disk["state"] == "leaving" or state == "evicted" else fault
+    free_bytes = disk.free
+    if disk.fault:
+        fault = disk.fault.partition(":")[0].partition(",")[0]
+        state = f"{fault}, {state}" if disk.state == "leaving" or state == "evicted" else fault
     used_percent = (
-        MISSING if free_bytes is None else f"{100 - 100 * free_bytes / max(disk['size'], 1):.0f} %"
+        MISSING if free_bytes is None else f"{100 - 100 * free_bytes / max(disk.size, 1):.0f} %"
     )
-    name = disk["folder"] or disk["name"]
+    name = disk.folder or disk.name
     return (
         node,
         name,
         state,
-        render_size(disk["size"]),
+        render_size(disk.size),
         render_size(free_bytes),
         used_percent,
-        render_number(disk["objects"]),
+        render_number(disk.objects),
     )

@@ -7,8 +7,10 @@ from zipfile import BadZipFile, ZipFile
 
 import click
 
+from dynamo import api
+from dynamo.api.errors import ProblemDocument
+from dynamo.api.keys import KeyJson
 from dynamo.cli.keys.key_lookup import (
-    Json,
     describe_grants,
     fetch_keys,
     warn_if_open,
@@ -25,7 +27,6 @@ from dynamo.cli.keys.minio_export import (
 from dynamo.cli.keys.service_account_rules import (
     append_account,
     list_service_accounts,
-    read_service_account,
 )
 from dynamo.cli.keys.service_accounts import (
     warn_of_accounts,
@@ -33,8 +34,9 @@ from dynamo.cli.keys.service_accounts import (
 )
 from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.cli.support.terminal import print_table
+from dynamo.client.calls import decode_reply
 from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.client.node_client import NodeClient, quote_segment
+from dynamo.client.node_client import NodeClient
 from dynamo.text.phrases import escape_control_chars, format_count, render_names
 
 _DIFFERENCES = (
@@ -80,12 +82,12 @@ def import_keys(
     policies that were set here.
     """
     client = session.client()
-    existing_keys = {key["id"]: key for key in fetch_keys(client)}
+    existing_keys = {key.id: key for key in fetch_keys(client)}
     root_ids = [name for name, key in existing_keys.items() if _is_root(key)]
     root_users = [root_user] if root_user else root_ids
     keys, external_users = _read_export_file(file, root_users)
     if not keep_missing:
-        imported_ids = {name for name, key in existing_keys.items() if key["imported"]}
+        imported_ids = {name for name, key in existing_keys.items() if key.imported}
         # No export has the root user, so no later import could enable its key again.
         missing_ids = sorted(imported_ids - {*root_ids, *root_users, *(key.id for key in keys)})
         keys += [_make_missing_key(existing_keys[key_id]) for key_id in missing_ids]
@@ -123,9 +125,9 @@ def import_keys(
         )
 
 
-def _make_missing_key(key: Json) -> ExportedKey:
-    missing_key = ExportedKey(key["id"], disabled="it is no longer in the export")
-    if account := read_service_account(key):
+def _make_missing_key(key: KeyJson) -> ExportedKey:
+    missing_key = ExportedKey(key.id, disabled="it is no longer in the export")
+    if account := key.service_account:
         missing_key.user, missing_key.account_name = account.user, account.name
     return missing_key
 
@@ -145,8 +147,8 @@ def _warn_of_remaining_accounts(
             warn_of_accounts(session, user, accounts, "have its policies from MinIO", advice)
 
 
-def _has_imported_policy(key: Json) -> bool:
-    return bool(key["policy"]) and "" not in key["policy"]["documents"]
+def _has_imported_policy(key: KeyJson) -> bool:
+    return key.policy is not None and "" not in key.policy.documents
 
 
 def _read_export_file(file: str, root_users: list[str]) -> tuple[list[ExportedKey], list[str]]:
@@ -159,12 +161,12 @@ def _read_export_file(file: str, root_users: list[str]) -> tuple[list[ExportedKe
         raise Failure(message, EXIT_USAGE) from None
 
 
-def _is_root(key: Json) -> bool:
+def _is_root(key: KeyJson) -> bool:
     """Return True for the root key that a migration has added, or a key that owns all buckets."""
-    if key["imported"]:
-        return bool(key["name"] == ROOT_KEY_NAME)
-    owns_all = any(grant["right"] == "owner" for grant in key["in_all_buckets"])
-    return owns_all and not (key["policy"] or key["disabled"])
+    if key.imported:
+        return bool(key.name == ROOT_KEY_NAME)
+    owns_all = any(grant.right == "owner" for grant in key.in_all_buckets)
+    return owns_all and not (key.policy or key.disabled)
 
 
 def describe_policies(key: ExportedKey) -> str:
@@ -184,44 +186,47 @@ def _print_report(report: _ImportReport) -> _ImportReport:
 
 
 def _disable_key(client: NodeClient, key: ExportedKey) -> _ImportReport:
-    path = f"/v1/keys/{quote_segment(key.id)}/disable"
-    response = client.request("POST", path, body={"secret": key.secret}, accept=(400, 404, 409))
+    response = client.call(
+        api.key_policies.disable_minio_key(
+            key.id, api.key_policies.KeyDisablingJson(secret=key.secret)
+        ),
+        accept=(400, 404, 409),
+    )
     doubts = [key.doubt] if key.doubt else []
     if response.status == 204:
         return _ImportReport(key.id, "disabled", [f"Disabled, because {key.disabled}."], doubts)
-    if response.json()["code"] == "no_such_key":
+    problem = decode_reply(response.body, ProblemDocument)
+    if problem.code == "no_such_key":
         return _ImportReport(key.id, "skipped", [f"Not imported, because {key.disabled}."], doubts)
-    problem = f"Not disabled here, although {key.disabled}. {response.json()['detail']}"
-    return _ImportReport(key.id, problems=[problem])
+    reason = f"Not disabled here, although {key.disabled}. {problem.detail}"
+    return _ImportReport(key.id, problems=[reason])
 
 
 def _import_with_expiry(
-    client: NodeClient, key: ExportedKey, existing_key: Json | None
+    client: NodeClient, key: ExportedKey, existing_key: KeyJson | None
 ) -> _ImportReport:
     """Import a key. If its expiry is unknown, keep the one that it has here."""
     if key.is_expiry_unknown and existing_key is not None:
-        key = replace(key, expires=existing_key["expires"])
+        key = replace(key, expires=existing_key.expires)
     report = import_key(client, key, existing_key)
     if key.is_expiry_unknown and not key.expires and report.outcome not in ("skipped", "failed"):
         report.problems.append(f"It never expires here. {explain_unknown_expiry(key.user)}")
     return report
 
 
-def import_key(client: NodeClient, key: ExportedKey, existing_key: Json | None) -> _ImportReport:
-    field_names = ("secret", "user", "policies", "session_policy", "expires")
-    body = {name: getattr(key, name) for name in field_names}
-    path = f"/v1/keys/{quote_segment(key.id)}/import"
-    if key.account_name:
-        body["account_name"] = key.account_name
-    response = client.request("PUT", path, body=body, accept=(400, 409, 413))
-    result = response.json()
+def import_key(client: NodeClient, key: ExportedKey, existing_key: KeyJson | None) -> _ImportReport:
+    body = api.key_policies.KeyImportJson(
+        key.secret or "", key.user, key.policies, key.session_policy, key.expires, key.account_name
+    )
+    response = client.call(api.key_policies.import_minio_key(key.id, body), accept=(400, 409, 413))
     if response.status != 200:
-        return _ImportReport(key.id, problems=[result["detail"]])
-    if result["outcome"] == "revoked":
+        return _ImportReport(key.id, problems=[decode_reply(response.body, ProblemDocument).detail])
+    result = response.value
+    if result.outcome == "revoked":
         return _ImportReport(key.id, "skipped", [_REVOKED])
-    warnings = [_KEPT.format(part) for part in result["kept"]]
-    report = _ImportReport(key.id, result["outcome"], warnings)
-    if "policy" in result["kept"]:
+    warnings = [_KEPT.format(part) for part in result.kept]
+    report = _ImportReport(key.id, result.outcome, warnings)
+    if "policy" in result.kept:
         return report
     report.problems += key.problems
     policy_text = "".join((*key.policies.values(), key.session_policy)).lower()
@@ -232,7 +237,7 @@ def import_key(client: NodeClient, key: ExportedKey, existing_key: Json | None) 
         )
     if existing_key is not None and (grants := ", ".join(describe_grants(existing_key))):
         # An imported key may have grants in place of its policies, and they may be wider.
-        (report.warnings if existing_key["imported"] else report.problems).append(
+        (report.warnings if existing_key.imported else report.problems).append(
             f"Besides its policies it has these grants: {grants}. See `dynamo key disallow`."
         )
     return report

@@ -1,12 +1,16 @@
 """The subcommands `dynamo key policy` and `dynamo key check`."""
 
 import json
+from collections.abc import Mapping
 from typing import Any, BinaryIO
 
 import click
 
+from dynamo import api
+from dynamo.api.key_policies import AccessCheckJson
+from dynamo.api.keys import KeyJson, KeyPolicyJson
+from dynamo.api.route import Call
 from dynamo.cli.keys.key_lookup import (
-    Json,
     describe_grants,
     fetch_keys,
     find_key,
@@ -15,10 +19,11 @@ from dynamo.cli.keys.key_lookup import (
 )
 from dynamo.cli.keys.service_account_rules import format_accounts, list_service_accounts
 from dynamo.cli.keys.service_accounts import warn_of_accounts, with_accounts_option
+from dynamo.cli.support.originals import Originals
 from dynamo.cli.support.path_arguments import parse_path
 from dynamo.cli.support.session import Session, warn, with_cluster
 from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.client.node_client import NodeClient, quote_segment
+from dynamo.client.node_client import NodeClient
 from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX, parse_document
 from dynamo.features.access.rules.policy_changes import list_key_policy_warnings
 from dynamo.features.access.rules.policy_conditions import PolicyError
@@ -52,52 +57,53 @@ def policy(
     if includes_accounts and file is None and not remove:
         raise click.UsageError("--service-accounts needs FILE or --remove.")
     client = session.client()
+    original = Originals(client, is_needed=session.as_json)
     keys = fetch_keys(client)
     access_key = select_key(keys, key)
     if file is None and not remove:
-        _print_policy(access_key["policy"], as_json=session.as_json)
-        _print_warnings(access_key["policy"])
+        if session.as_json:
+            click.echo(json.dumps(access_key.policy, default=original))
+        else:
+            _print_policy(access_key.policy)
+        _print_warnings(access_key.policy)
         return
-    path = f"/v1/keys/{quote_segment(access_key['id'])}/policy"
     text = _EMPTY_POLICY if file is None else read_policy_file(file)
     if file is None:
-        client.request("DELETE", path)
+        client.call(api.key_policies.remove_key_policy(access_key.id))
     else:
-        _send_policy(client, path, text)
+        _send_policy(client, api.key_policies.set_key_policy(access_key.id), text)
         warn_if_open(client)
-    stored_policy = find_key(client, access_key["id"])["policy"]
+    stored_policy = find_key(client, access_key.id).policy
     if session.as_json:
-        _print_policy(stored_policy, as_json=True)
+        click.echo(json.dumps(stored_policy, default=original))
     click.echo(f"The policy is {'removed' if remove else 'set'}.", err=True)
     _print_warnings(stored_policy)
-    documents = (
-        p["documents"].values() if p else () for p in (access_key["policy"], stored_policy)
-    )
-    for warning in list_key_policy_warnings(access_key["id"], *documents):
+    documents = (p.documents.values() if p else () for p in (access_key.policy, stored_policy))
+    for warning in list_key_policy_warnings(access_key.id, *documents):
         warn(escape_control_chars(warning.message))
-    if (access_key["policy"] or {}).get("minio_user"):
+    if access_key.policy and access_key.policy.minio_user:
         warn(
             "The imported policies, including any session policy, are gone. MinIO's evaluation "
             "rules no longer apply to this key, and later imports keep this change."
         )
-    if access_key["disabled"]:
+    if access_key.disabled:
         click.echo("Warning: The key stays disabled until an import enables it.", err=True)
     if grants := ", ".join(describe_grants(access_key)):
         click.echo(f"The key keeps these grants: {escape_control_chars(grants)}", err=True)
-    accounts = list_service_accounts(keys, access_key["id"])
+    accounts = list_service_accounts(keys, access_key.id)
     if includes_accounts:
         _set_inherited_policies(client, accounts, text)
     else:
-        warn_of_accounts(session, access_key["id"], accounts, "keep their permissions")
+        warn_of_accounts(session, access_key.id, accounts, "keep their permissions")
 
 
-def _set_inherited_policies(client: NodeClient, accounts: list[Json], text: str) -> None:
+def _set_inherited_policies(client: NodeClient, accounts: list[KeyJson], text: str) -> None:
     """Change as many accounts as possible. Raise `Failure` if one is left."""
     failed_accounts = []
     for account in accounts:
         label = f"The service account {format_accounts([account])}"
         try:
-            _send_policy(client, f"/v1/keys/{quote_segment(account['id'])}/inherited-policy", text)
+            _send_policy(client, api.key_policies.set_inherited_key_policy(account.id), text)
         except Failure as failure:
             failed_accounts.append(account)
             message = f"{label}: {failure.message}"
@@ -137,7 +143,7 @@ def read_policy_file(file: BinaryIO) -> str:
     return text
 
 
-def _unwrap_policy(document: Json) -> str | None:
+def _unwrap_policy(document: Mapping[str, Any]) -> str | None:
     """Return the policy in what `--json` has printed for a bucket or a key, if it is that."""
     if document["Statement"] or document.get("session") or document.get("minio_user"):
         return None
@@ -146,35 +152,32 @@ def _unwrap_policy(document: Json) -> str | None:
     return text if isinstance(text, str) else None
 
 
-def _send_policy(client: NodeClient, path: str, text: str) -> None:
+def _send_policy(client: NodeClient, call: Call[None], text: str) -> None:
     content = json.dumps(parse_document(text), ensure_ascii=False).encode(errors="backslashreplace")
     if len(content) > POLICY_BYTES_MAX:
         content = text.encode()
-    headers = {"Content-Type": "application/json", "Content-Length": str(len(content))}
-    client.request("PUT", path, blocks=lambda: (content,), headers=headers)
+    client.call(call, json_body=content)
 
 
-def _print_warnings(key_policy: Json | None) -> None:
-    for warning in (key_policy or {}).get("warnings", ()):
+def _print_warnings(key_policy: KeyPolicyJson | None) -> None:
+    for warning in key_policy.warnings if key_policy else ():
         warn(escape_control_chars(warning))
 
 
-def _print_policy(key_policy: Json | None, *, as_json: bool) -> None:
-    if as_json:
-        click.echo(json.dumps(key_policy))
-    elif key_policy is None:
+def _print_policy(key_policy: KeyPolicyJson | None) -> None:
+    if key_policy is None:
         click.echo("The key has no policy.", err=True)
     else:
-        if key_policy["minio_user"]:
+        if key_policy.minio_user:
             click.echo(
-                f"Imported from the MinIO user {escape_control_chars(key_policy['minio_user'])}.",
+                f"Imported from the MinIO user {escape_control_chars(key_policy.minio_user)}.",
                 err=True,
             )
         sections = [
-            (name and f"Policy {name}:", text) for name, text in key_policy["documents"].items()
+            (name and f"Policy {name}:", text) for name, text in key_policy.documents.items()
         ]
-        if key_policy["session"]:
-            sections.append(("Session policy:", key_policy["session"]))
+        if key_policy.session:
+            sections.append(("Session policy:", key_policy.session))
         for title, text in sections:
             if title:
                 click.echo(escape_control_chars(title), err=True)
@@ -202,24 +205,18 @@ def check(
     """
     if not all("=" in pair for pair in context):
         raise click.BadParameter("Write it as NAME=VALUE.", param_hint="'--context'")
-    body: dict[str, Any] = {
-        "action": action,
-        "context": dict(pair.split("=", 1) for pair in context),
-    }
+    body = AccessCheckJson(action, context=dict(pair.split("=", 1) for pair in context))
     if path:
-        target = parse_path(path.removeprefix("arn:aws:s3:::"))
-        body |= {"bucket": target.bucket, "key": target.key}
+        body.bucket, body.key = parse_path(path.removeprefix("arn:aws:s3:::"))
     client = session.client()
-    response = client.request(
-        "POST", f"/v1/keys/{quote_segment(find_key(client, key)['id'])}/check", body=body
-    )
-    result = response.json()
+    response = client.call(api.key_policies.check_access(find_key(client, key).id, body))
+    result = response.value
     if session.as_json:
         session.print_response(response)
     else:
-        verdict = "Allowed" if result["allowed"] else "Denied"
-        click.echo(f"{verdict} by {escape_control_chars(result['reason'])}.")
-    if missing_keys := escape_control_chars(", ".join(result["missing_context"])):
+        verdict = "Allowed" if result.allowed else "Denied"
+        click.echo(f"{verdict} by {escape_control_chars(result.reason)}.")
+    if missing_keys := escape_control_chars(", ".join(result.missing_context)):
         click.echo(f"Warning: Checked without a value for {missing_keys}. See --context.", err=True)
-    if not result["allowed"]:
+    if not result.allowed:
         click.get_current_context().exit(1)

@@ -6,7 +6,8 @@ from shlex import quote
 
 import click
 
-from dynamo.cli.keys.key_lookup import Json, fetch_keys
+from dynamo.api.keys import KeyJson
+from dynamo.cli.keys.key_lookup import fetch_keys
 from dynamo.cli.keys.service_account_rules import format_accounts, is_valid, review_denials
 from dynamo.cli.support.session import Session, warn
 from dynamo.client.failure import Failure
@@ -26,7 +27,11 @@ REPEAT_ADVICE = "To include them, repeat the command with --service-accounts."
 
 
 def warn_of_accounts(
-    session: Session, user: str, accounts: Iterable[Json], state: str, advice: str = REPEAT_ADVICE
+    session: Session,
+    user: str,
+    accounts: Iterable[KeyJson],
+    state: str,
+    advice: str = REPEAT_ADVICE,
 ) -> None:
     """Name the accounts that are valid. `state` is a verb phrase, such as "stay valid"."""
     now = session.timing.wall()
@@ -34,7 +39,7 @@ def warn_of_accounts(
         warn(escape_control_chars(f"These service accounts of {user} {state}: {names}. {advice}"))
 
 
-def warn_of_valid_accounts(session: Session, user: str, accounts: Iterable[Json]) -> None:
+def warn_of_valid_accounts(session: Session, user: str, accounts: Iterable[KeyJson]) -> None:
     """Name the accounts of a user who has no access any more."""
     advice = f"`dynamo key rm {quote(user)} --service-accounts` revokes them."
     warn_of_accounts(session, user, accounts, "stay valid", advice)

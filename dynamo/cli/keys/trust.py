@@ -7,8 +7,10 @@ from urllib.parse import urlsplit
 
 import click
 
+from dynamo import api
+from dynamo.api.keys import KeyJson
 from dynamo.cli.commands.issuer import fetch_issuers
-from dynamo.cli.keys.key_lookup import Json, find_key
+from dynamo.cli.keys.key_lookup import find_key
 from dynamo.cli.support.balancer_address import find_balancer_s3_url
 from dynamo.cli.support.session import Session, warn, with_cluster
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
@@ -27,15 +29,15 @@ def _read_claims(ctx: click.Context, param: click.Parameter, texts: list[str]) -
     return claims
 
 
-def _find_mistakes(claims: dict[str, str], key: Json | None) -> Iterator[str]:
+def _find_mistakes(claims: dict[str, str], key: KeyJson | None) -> Iterator[str]:
     if all(name in ("aud", "azp", "iss") or not claims[name].strip("*") for name in claims):
         yield "This rule matches every user of the issuer. To select some, test groups or sub."
-    if key is None or not key["policy"]:
+    if key is None or not key.policy:
         return
-    policy = "".join(key["policy"]["documents"].values()).lower()
+    policy = "".join(key.policy.documents.values()).lower()
     if variable := re.search(r"\$\{aws:user(id|name)\}", policy):
         yield f"In the key's policy, {variable[0]} is the same for all users. Use ${{jwt:sub}}."
-    yield from map(escape_control_chars, key["policy"]["warnings"])
+    yield from map(escape_control_chars, key.policy.warnings)
 
 
 @click.command()
@@ -64,29 +66,29 @@ def trust(
         raise click.UsageError("Give either KEY or --admin.")
     client = session.client()
     parent = None if key is None else find_key(client, key)
-    key_id = None if parent is None else parent["id"]
-    body = {"issuer": issuer, "claims": claims, "key_id": key_id, "admin": admin}
-    response = client.request("POST", "/v1/trust-rules", body=body)
-    rule = response.json()
-    session.report_result(response, f"The trust rule has the ID {rule['id']}.")
-    access = client.request("GET", "/v1/access").json()
-    if access["access"] == "open":
+    key_id = None if parent is None else parent.id
+    body = api.issuers.NewTrustRule(issuer, claims, key_id, admin)
+    response = client.call(api.issuers.add_trust_rule(body))
+    rule = response.value
+    session.report_result(response, f"The trust rule has the ID {rule.id}.")
+    access = client.call(api.access.get_access()).value
+    if access.access == "open":
         warn("Trust rules have no effect until you set `access: keys`.")
     issuers = fetch_issuers(client)
     if key_id is not None:
         parent = find_key(client, key_id)  # The rule may have caused warnings.
     for mistake in _find_mistakes(claims, parent):
         warn(mistake)
-    is_for_sts = any(settings["name"] == issuer and settings["audiences"] for settings in issuers)
+    is_for_sts = any(settings.name == issuer and settings.audiences for settings in issuers)
     if admin or session.as_json or not is_for_sts:
         return
     click.echo("S3 clients need AWS_WEB_IDENTITY_TOKEN_FILE and these variables:", err=True)
-    click.echo(f"AWS_ROLE_ARN={shlex.quote(rule['role_arn'])}")
-    if access["s3"] is None:
+    click.echo(f"AWS_ROLE_ARN={shlex.quote(rule.role_arn or '')}")
+    if access.s3 is None:
         warn("This node has no S3 port, which STS needs. Set listen.s3.")
         return
-    balancer_url = find_balancer_s3_url(session, access["nodes"])
-    url = balancer_url or f"{urlsplit(client.nodes.current_url).scheme}://{access['s3']}"
+    balancer_url = find_balancer_s3_url(session, access.nodes)
+    url = balancer_url or f"{urlsplit(client.nodes.current_url).scheme}://{access.s3}"
     for service in ("STS", "S3"):
         click.echo(f"AWS_ENDPOINT_URL_{service}={shlex.quote(url)}")
     if balancer_url is None:
@@ -103,16 +105,14 @@ def untrust(session: Session, rule: str) -> None:
     """
     client = session.client()
     if all(
-        trust_rule["id"] != rule
-        for issuer in fetch_issuers(client)
-        for trust_rule in issuer["rules"]
+        trust_rule.id != rule for issuer in fetch_issuers(client) for trust_rule in issuer.rules
     ):
         message = (
             f"There is no trust rule {escape_control_chars(rule)}. `dynamo issuer ls` lists "
             "their IDs."
         )
         raise Failure(message, EXIT_NOT_FOUND)
-    client.request("DELETE", f"/v1/trust-rules/{rule}")
+    client.call(api.issuers.delete_trust_rule(rule))
 
 
 SUBCOMMANDS = (trust, untrust)

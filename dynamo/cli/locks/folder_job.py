@@ -10,8 +10,7 @@ from typing import IO, Any, NamedTuple
 import click
 
 from dynamo.cli.locks.folder_versions import ListedVersion, find_versions
-from dynamo.cli.locks.lock_changes import LockChange, describe_lock
-from dynamo.cli.locks.lock_route import LockName
+from dynamo.cli.locks.lock_changes import LockChange, LockName, describe_lock
 from dynamo.cli.support.session import Session, confirm, warn
 from dynamo.cli.support.terminal import ProgressBar
 from dynamo.cli.support.threads import run_in_threads
@@ -107,7 +106,7 @@ class FolderJob:
     def _read_omitted_lock(self, version: ListedVersion) -> None:
         """Ask for a lock that the listing does not show, if only to learn why."""
         if self._field not in version.locks:
-            lock = version.route(self._client, self._name).request("GET").json()[self._field]
+            lock = version.route(self._client, self._name).send().json()[self._field]
             has_ended = isinstance(lock, dict) and not lock.pop("active")
             version.locks[self._field] = None if has_ended else lock
 
@@ -154,7 +153,7 @@ class FolderJob:
     def _apply_plan(self, change: LockChange, plan: IO[str], count: int) -> None:
         def apply_change(client: NodeClient, version: ListedVersion) -> None:
             try:
-                version.route(client, self._name).request("PUT", change.body)
+                version.route(client, self._name).send(change)
             except Failure as failure:
                 with self._lock:
                     self._report_failed_request(version, failure)

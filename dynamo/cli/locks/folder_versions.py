@@ -5,7 +5,11 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any, NamedTuple
 
-from dynamo.cli.locks.lock_route import LockName, LockRoute
+from msgspec import UNSET, to_builtins
+
+from dynamo.api.versions import ListedVersionJson
+from dynamo.cli.locks.lock_changes import LockName
+from dynamo.cli.locks.lock_route import LockRoute
 from dynamo.cli.support.path_arguments import not_found_error
 from dynamo.cli.support.session import warn
 from dynamo.client.failure import Failure
@@ -44,11 +48,11 @@ def find_versions(client: NodeClient, path: StoredPath, name: LockName) -> Itera
     """
     is_empty = True
     for entry in _list_file_and_folder(client, path):
-        if entry["deleted"]:
+        if entry.deleted:
             continue
-        locks = entry.get("locks", {})
-        version = ListedVersion(path.bucket, entry["key"], entry["id"], entry["latest"], locks)
-        if is_empty and "locks" not in entry:
+        locks = to_builtins(entry.locks or {})
+        version = ListedVersion(path.bucket, entry.key, entry.id, entry.latest, locks)
+        if is_empty and entry.locks is UNSET:
             _require_object_lock(version.route(client, name))
         is_empty = False
         yield version
@@ -58,13 +62,13 @@ def find_versions(client: NodeClient, path: StoredPath, name: LockName) -> Itera
 
 def _require_object_lock(route: LockRoute) -> None:
     try:
-        route.request("GET")
+        route.send()
     except Failure as failure:
         if failure.code == "no_object_lock" or failure.ends_all:
             raise
 
 
-def _list_file_and_folder(client: NodeClient, path: StoredPath) -> Iterator[dict[str, Any]]:
+def _list_file_and_folder(client: NodeClient, path: StoredPath) -> Iterator[ListedVersionJson]:
     """Without a final slash, a path stands for both. A key may be allowed to list only one."""
     listings = {path.as_folder(): list_versions(client, path.as_folder())}
     if not path.is_folder:

@@ -4,13 +4,27 @@ Locks are in their JSON form. A retention that has ended counts as None.
 """
 
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
+import msgspec
+
+from dynamo import api
+from dynamo.api.locks import (
+    LegalHoldChange,
+    LockQuery,
+    NewRetention,
+    RetentionChangeJson,
+    VersionLegalHold,
+    VersionRetentionJson,
+)
+from dynamo.api.route import Call
 from dynamo.cli.locks.confirmation import Json, describe_compliance
-from dynamo.cli.locks.lock_route import LockName
 from dynamo.client.failure import EXIT_DENIED, Failure
+from dynamo.client.paths import StoredPath
 from dynamo.features.object_lock.periods import format_end
 from dynamo.features.object_lock.rules import Retention, can_change_retention
+
+LockName = Literal["retention", "legal-hold"]
 
 
 class RetentionChange(NamedTuple):
@@ -18,9 +32,9 @@ class RetentionChange(NamedTuple):
     bypass: bool
     now: float
 
-    @property
-    def body(self) -> Json:
-        return {"retention": self.lock, "bypass_governance": self.bypass}
+    def make_call(self, file: StoredPath, query: LockQuery) -> Call[VersionRetentionJson]:
+        retention = msgspec.convert(self.lock, NewRetention) if self.lock else None
+        return api.locks.put_retention(*file, query, RetentionChangeJson(retention, self.bypass))
 
     @property
     def label_if_met(self) -> str:
@@ -63,9 +77,8 @@ class RetentionChange(NamedTuple):
 class HoldChange(NamedTuple):
     lock: bool
 
-    @property
-    def body(self) -> Json:
-        return {"legal_hold": self.lock}
+    def make_call(self, file: StoredPath, query: LockQuery) -> Call[VersionLegalHold]:
+        return api.locks.put_legal_hold(*file, query, LegalHoldChange(self.lock))
 
     @property
     def label_if_met(self) -> str:

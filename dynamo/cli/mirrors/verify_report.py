@@ -1,18 +1,22 @@
 """Runs a mirror verification for the CLI, and formats the results."""
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Iterator
 
 import attrs
 
+from dynamo import api
+from dynamo.api.mirrors import (
+    Depth,
+    DifferenceJson,
+    Mirror,
+    Verification,
+    VerifiedPage,
+)
 from dynamo.cli.support.session import Session
 from dynamo.cli.support.terminal import ProgressBar
-from dynamo.client.node_client import NodeClient, quote_segment
-from dynamo.client.paging import paginate
+from dynamo.client.node_client import NodeClient
 from dynamo.text.phrases import escape_control_chars, format_count, render_number
-
-Json = Mapping[str, Any]
 
 _DIFFERENCES = {
     "missing": "is missing on the target",
@@ -24,67 +28,62 @@ _DIFFERENCES = {
 }
 
 
-def mirror_path(mirror: Json) -> str:
-    return f"/v1/buckets/{quote_segment(mirror['bucket'])}/mirrors/{quote_segment(mirror['id'])}"
-
-
 def run_verification(
-    session: Session, client: NodeClient, mirror: Json, depth: str, *, repair: bool = False
-) -> Iterator[Json]:
+    session: Session, client: NodeClient, mirror: Mirror, depth: Depth, *, repair: bool = False
+) -> Iterator[VerifiedPage]:
     """Yield the result pages of a verification while showing a progress bar."""
-    path = f"{mirror_path(mirror)}/verify"
     file_count = 0
-    body = {"after": "", "repair": repair} | ({} if depth == "headers" else {"depth": depth})
-    pages = paginate(
-        lambda cursor: client.request("POST", path, body=body | cursor), parameter="after"
-    )
+    after: str | None = ""
     with ProgressBar(session.timing, hidden=session.as_json) as bar:
-        for response in pages:
-            page = response.json()
-            file_count += page["files"]
+        while after is not None:
+            body = Verification(after, repair, depth)
+            page = client.call(api.mirrors.verify_mirror(mirror.bucket, mirror.id, body)).value
+            file_count += page.files
             bar.show(f"{format_count(file_count, 'file')} compared")
             yield page
+            after = page.next
 
 
-def explain_difference(difference: Json) -> str:
-    message = f"{difference['key']} {_DIFFERENCES.get(difference['difference'], 'differs')}"
-    reason = difference["reason"] or ("It may be the last copy." if difference.get("risk") else "")
+def explain_difference(difference: DifferenceJson) -> str:
+    message = f"{difference.key} {_DIFFERENCES.get(difference.difference, 'differs')}"
+    reason = difference.reason or ("It may be the last copy." if difference.risk else "")
     return escape_control_chars(
-        message + (": repaired" if difference["mended"] else f": {reason}" if reason else "")
+        message + (": repaired" if difference.mended else f": {reason}" if reason else "")
     )
 
 
-def repair_prompt(session: Session, client: NodeClient, mirror: Json) -> str:
+def repair_prompt(session: Session, client: NodeClient, mirror: Mirror) -> str:
     """Return the confirmation prompt for a repair, or "" if it would only add files."""
     counts = Counter[str]()
     file_count = 0
     for page in run_verification(session, client, mirror, "headers"):
-        file_count += page["files"]
+        file_count += page.files
         counts.update(
-            difference["difference"]
-            for difference in page["differences"]
-            if difference.get("risk") != "lost" and not difference.get("hidden")
+            difference.difference
+            for difference in page.differences
+            if difference.risk != "lost" and not difference.hidden
         )
     changes = _describe_changes(
         counts["different"] + counts["newer"] + counts["partial"], counts["extra"]
     )
-    location = f"{escape_control_chars(mirror['url'])}, out of {format_count(file_count, 'file')}"
+    location = (
+        f"{escape_control_chars(mirror.url or '')}, out of {format_count(file_count, 'file')}"
+    )
     return changes and f"A repair {changes} in {location}. They may be the last copies. Continue?"
 
 
-def resolution_prompt(session: Session, client: NodeClient, mirror: Json, decision: str) -> str:
+def resolution_prompt(session: Session, client: NodeClient, mirror: Mirror, decision: str) -> str:
     """Return the confirmation prompt for --fetch or --overwrite, or "" if no file is affected."""
-    field = "risk" if decision == "fetch" else "held"
     pages = run_verification(session, client, mirror, "listing")
     counts = Counter(
-        difference["difference"] in ("extra", "kept")
+        difference.difference in ("extra", "kept")
         for page in pages
-        for difference in page["differences"]
-        if difference[field]
+        for difference in page.differences
+        if (difference.risk if decision == "fetch" else difference.held)
     )
     conflict_count = counts[False]
     target_only_count = counts[True]
-    url = escape_control_chars(mirror["url"] or "")
+    url = escape_control_chars(mirror.url or "")
     if not counts:
         return ""
     if decision == "fetch":
@@ -98,7 +97,7 @@ def resolution_prompt(session: Session, client: NodeClient, mirror: Json, decisi
                 "import gets a `.from-mirror` suffix."
             )
         return f"{prompt} Continue?"
-    changes = _describe_changes(conflict_count, target_only_count if mirror["deletes"] else 0)
+    changes = _describe_changes(conflict_count, target_only_count if mirror.deletes else 0)
     if not changes:
         return (
             f"The mirror will no longer protect {format_count(target_only_count, 'file')} in "
@@ -125,16 +124,16 @@ class VerificationTotals:
     retained: int = 0
     unread: int = 0
 
-    def add_page(self, page: Json) -> None:
-        unresolved = [difference for difference in page["differences"] if not difference["mended"]]
-        self.files += page["files"]
-        self.repaired += len(page["differences"]) - len(unresolved)
+    def add_page(self, page: VerifiedPage) -> None:
+        unresolved = [difference for difference in page.differences if not difference.mended]
+        self.files += page.files
+        self.repaired += len(page.differences) - len(unresolved)
         self.unresolved += len(unresolved)
-        self.at_risk += sum(bool(difference.get("risk")) for difference in unresolved)
-        self.partial += sum(difference["difference"] == "partial" for difference in unresolved)
-        self.hidden += sum(bool(difference.get("hidden")) for difference in unresolved)
-        self.retained += page.get("kept", 0)
-        self.unread += page.get("unread", 0)
+        self.at_risk += sum(bool(difference.risk) for difference in unresolved)
+        self.partial += sum(difference.difference == "partial" for difference in unresolved)
+        self.hidden += sum(bool(difference.hidden) for difference in unresolved)
+        self.retained += page.kept
+        self.unread += page.unread
 
     def format_summary(self, *, has_read: bool, has_repaired: bool) -> str:
         """Return the summary line of `dynamo mirror verify`."""

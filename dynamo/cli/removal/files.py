@@ -9,6 +9,7 @@ from threading import Lock
 
 import click
 
+from dynamo import api
 from dynamo.cli.copying.concurrency import JOBS, FileWindow
 from dynamo.cli.copying.options import JobOptions
 from dynamo.cli.copying.report import JobReport
@@ -127,7 +128,7 @@ class Removal:
 
     def _remove_file(self, path: StoredPath, *, is_confirmed: bool) -> None:
         try:
-            self._client.request("DELETE", path.url)
+            self._client.call(api.files.delete_object(*path, {}))
         except Failure as failure:
             failure.ends_all |= not is_confirmed
             self._report.add_failure((path,), failure)
@@ -183,11 +184,11 @@ def describe_affected_mirrors(client: NodeClient, folder: StoredPath) -> str:
     if listing.is_partial:
         return ", and their copies in any mirror that you may not see"
     urls = {
-        mirror["url"]
+        mirror.url
         for mirror in listing.mirrors
-        if mirror["enabled"] and mirror["url"]
-        if mirror["deletes"] or mirror.get("markers")
-        if mirror["prefix"].startswith(folder.key) or folder.key.startswith(mirror["prefix"])
+        if mirror.enabled and mirror.url
+        if mirror.deletes or mirror.markers
+        if mirror.prefix.startswith(folder.key) or folder.key.startswith(mirror.prefix)
     }
     return (
         escape_control_chars(f", and their copies in {render_names(sorted(urls))}") if urls else ""

@@ -9,6 +9,7 @@ from typing import Literal
 
 import click
 
+from dynamo import api
 from dynamo.cli.copying.concurrency import FileWindow
 from dynamo.cli.copying.options import JobOptions
 from dynamo.cli.copying.spool import Spool
@@ -96,7 +97,7 @@ class OldVersionRemoval:
 
     def _remove(self, entry: Entry) -> Outcome:
         try:
-            return self._remove_if_old(self._file_of(entry), entry["id"])
+            return self._remove_if_old(self._file_of(entry), entry.id)
         except Failure as failure:
             if failure.code not in _REFUSALS:
                 raise
@@ -133,28 +134,28 @@ class OldVersionRemoval:
                     raise
 
     def _may_be_replaced(self, entry: Entry) -> bool:
-        if entry["id"] == "null" and not self._versioning:
-            url = self._file_of(entry).route_url("versions", limit="1")
-            self._versioning = self._client.request("GET", url).json()["versioning"]
+        if entry.id == "null" and not self._versioning:
+            call = api.versions.list_versions(*self._file_of(entry), {"limit": 1})
+            self._versioning = self._client.call(call).value.versioning
             if self._versioning != "on":
                 warn(
                     "Old versions with the id null stay, because new writes get that id while "
                     "versioning is paused. To include them, first run "
                     f"`{format_bucket_set(self._path.bucket, '--versioning on')}`."
                 )
-        return can_be_replaced(entry["id"], self._versioning)
+        return can_be_replaced(entry.id, self._versioning)
 
     def _file_of(self, entry: Entry) -> StoredPath:
-        return StoredPath(self._path.bucket, entry["key"])
+        return StoredPath(self._path.bucket, entry.key)
 
     def _record(self, entry: Entry, outcome: Outcome) -> None:
         with self._lock:
-            self._counts.update({outcome: 1, f"{outcome}_bytes": entry["size"] or 0})
+            self._counts.update({outcome: 1, f"{outcome}_bytes": entry.size or 0})
             if self._session.as_json:
                 file = self._file_of(entry)._asdict()
-                click.echo(json.dumps({**file, "version": entry["id"], "outcome": outcome}))
+                click.echo(json.dumps({**file, "version": entry.id, "outcome": outcome}))
             elif self._options.dry_run and outcome == "deleted":
-                click.echo(f"{self._file_of(entry)} {escape_control_chars(entry['id'])}")
+                click.echo(f"{self._file_of(entry)} {escape_control_chars(entry.id)}")
 
     def _describe_locked(self) -> str:
         return f"Object lock protects {format_count(self._counts['locked'], 'old version')}."

@@ -90,4 +90,4 @@ def _has_siblings(client: NodeClient, file: StoredPath, yes: bool) -> bool:
 def _has_version(version: str, client: NodeClient, file: StoredPath) -> bool:
     if is_sibling_id(version):
         return version in list_sibling_ids(client, file)
-    return any(entry["id"] == version for entry in list_file_versions(client, file))
+    return any(entry.id == version for entry in list_file_versions(client, file))

@@ -4,6 +4,7 @@ from collections.abc import Container, Sequence
 
 import attrs
 
+from dynamo import api
 from dynamo.cli.health import check_cluster
 from dynamo.cli.rollout.rules import HealthReport, NodeStatus
 from dynamo.cli.support.session import ReportingNodeList, Session
@@ -53,7 +54,7 @@ class Nodes:
                 continue
             reason = state.reason
             if state.response is not None:
-                return HealthReport(state.response.json(), reason)
+                return HealthReport(state.response.value, reason)
         return HealthReport(None, reason)
 
     def fetch_status(self, pod: str) -> NodeStatus | None:
@@ -61,15 +62,15 @@ class Nodes:
         # Like the kubelet's probe, this needs no certificate or token, which may be what is wrong.
         probe_client = self.open_session(pod, "http").client(STATUS_TIMEOUT_S)
         try:
-            response = probe_client.get_once("/readyz")
-            report = response.json()
-            problem = str(
-                report.get("problem", "") if response.status == 200 else report["problem"]
-            )
-        except NetworkError, Failure, KeyError:
+            response = probe_client.call_once(api.cluster.check_readiness())
+            problem = response.value.problem or ""
+        except NetworkError, Failure:
+            return None
+        if response.status != 200 and not problem:
             return None
         try:
-            response = self.open_session(pod).client(STATUS_TIMEOUT_S).get_once("/v1/cluster")
-            return NodeStatus(problem, response.json() if response.status == 200 else None)
+            client = self.open_session(pod).client(STATUS_TIMEOUT_S)
+            cluster = client.call_once(api.cluster.get_cluster())
+            return NodeStatus(problem, cluster.value if cluster.status == 200 else None)
         except NetworkError, Failure:
             return NodeStatus(problem)

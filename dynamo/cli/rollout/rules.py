@@ -9,7 +9,8 @@ reports it as down.
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from dynamo.cli.health import Json, processes_of
+from dynamo.api.cluster import ClusterJson
+from dynamo.cli.health import processes_of
 from dynamo.cli.rollout.kubernetes import Pod
 from dynamo.cli.support.roster import is_in_ring, is_running, list_absent_evicted
 
@@ -20,7 +21,7 @@ NOT_JOINED_CODES = ("not_joined", "configuration_differs", "cluster_secret_wrong
 class HealthReport(NamedTuple):
     """The cluster as one of its nodes sees it."""
 
-    cluster: Json | None
+    cluster: ClusterJson | None
     """The response to `GET /v1/cluster`, or None if no node responded."""
 
     wait_reason: str
@@ -33,35 +34,35 @@ class NodeStatus(NamedTuple):
     problem: str
     """The code of the problem that keeps it from serving all requests, or ""."""
 
-    cluster: Json | None = None
+    cluster: ClusterJson | None = None
     """Its response to `GET /v1/cluster`, or None if the job's credentials do not fit."""
 
     @property
     def has_no_ring(self) -> bool:
         if self.cluster is None or not self.problem or self.is_starting:
             return False
-        return not any(member["partitions"] for member in self.cluster["members"])
+        return not any(member.partitions for member in self.cluster.members)
 
     @property
     def is_starting(self) -> bool:
         """True if a process or disk of the node is not up, and so may be rebuilding its store."""
         if self.cluster is None:
             return False
-        node = next(m for m in self.cluster["members"] if m["name"] == self.cluster["node"])
-        has_absent_disk = any(disk["state"] == "away" for disk in node.get("disks", ()))
+        node = next(m for m in self.cluster.members if m.name == self.cluster.node)
+        has_absent_disk = any(disk.state == "away" for disk in (node.disks or ()))
         return has_absent_disk or not all(map(is_running, processes_of(node)))
 
     @property
     def live_nodes(self) -> set[str]:
         """The nodes that it can exchange data with, including itself."""
-        members = self.cluster["members"] if self.cluster else ()
-        return {member["name"] for member in members if member["liveness"] == "alive"}
+        members = self.cluster.members if self.cluster else ()
+        return {member.name for member in members if member.liveness == "alive"}
 
     @property
     def reaches_majority(self) -> bool:
         """True if it is in touch with most ring members, so that its ring is the current one."""
-        members = self.cluster["members"] if self.cluster else ()
-        owners = {member["name"] for member in members if member["partitions"]}
+        members = self.cluster.members if self.cluster else ()
+        owners = {member.name for member in members if member.partitions}
         return 2 * len(owners & self.live_nodes) > len(owners)
 
 
@@ -79,8 +80,8 @@ def find_down_pod(pods: Sequence[Pod], health: HealthReport) -> Pod | None:
 
     An unready pod may still serve its peers, so a ready one must confirm that it is down.
     """
-    members = health.cluster["members"] if health.cluster else ()
-    running_nodes = {member["name"] for member in members if is_running(member)}
+    members = health.cluster.members if health.cluster else ()
+    running_nodes = {member.name for member in members if is_running(member)}
     for pod in list_outdated(pods):
         is_reported_down = health.cluster is not None and pod.name not in running_nodes
         if not pod.is_running or (is_reported_down and not pod.is_ready):
@@ -96,8 +97,8 @@ def list_awaited_pods(pods: Sequence[Pod], health: HealthReport) -> list[Pod]:
     unready_pods = [pod for pod in pods if not pod.is_ready]
     if health.cluster is None:
         return unready_pods
-    members = {member["name"] for member in health.cluster["members"]}
-    exempt_names = {node["name"] for node in list_absent_evicted(health.cluster)}
+    members = {member.name for member in health.cluster.members}
+    exempt_names = {node.name for node in list_absent_evicted(health.cluster)}
     if list_outdated(pods):
         exempt_names |= {pod.name for pod in pods if pod.is_barred} - members
     return [pod for pod in unready_pods if pod.is_running or pod.name not in exempt_names]
@@ -147,7 +148,7 @@ def list_ring_members(
     cluster = health.cluster or next((status.cluster for status in informed_nodes), None)
     if cluster is None:
         return None
-    return {member["name"] for member in cluster["members"] if is_in_ring(member)}
+    return {member.name for member in cluster.members if is_in_ring(member)}
 
 
 def is_ringless_but_for_pending(pods: Sequence[Pod], statuses: Statuses) -> bool:
@@ -163,8 +164,8 @@ def is_ringless_but_for_pending(pods: Sequence[Pod], statuses: Statuses) -> bool
 
 def list_members_without_partitions(health: HealthReport) -> set[str]:
     """Return the nodes that own nothing. A node is among them just before it has left."""
-    members = health.cluster["members"] if health.cluster else ()
-    return {member["name"] for member in members if member.get("partitions") == 0}
+    members = health.cluster.members if health.cluster else ()
+    return {member.name for member in members if member.partitions == 0}
 
 
 def _list_started(pods: Sequence[Pod], statuses: Statuses) -> list[Pod]:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from dynamo import api
 from dynamo.cli.setup.address import address_option, check_address, choose_address
 from dynamo.cli.setup.local_node import (
     CONF_HELP,
@@ -130,12 +131,12 @@ def _other_members(session: Session, configs: Sequence[Config]) -> list[str]:
     local_names = {config.node.name for config in configs}
     for config in configs:
         with suppress(OSError, Failure, KeyError):
-            response = session.client_of(str(config.advertise.api), NOTICE_TIMEOUT_S).get_once(
-                "/v1/cluster"
+            response = session.client_of(str(config.advertise.api), NOTICE_TIMEOUT_S).call_once(
+                api.cluster.get_cluster()
             )
-            cluster = response.json()
-            nodes = (node for node in list_nodes(cluster) if node["name"] not in local_names)
-            return [n["name"] for n in nodes if is_evicted(cluster, n["name"]) or n["partitions"]]
+            cluster = response.value
+            nodes = (node for node in list_nodes(cluster) if node.name not in local_names)
+            return [n.name for n in nodes if is_evicted(cluster, n.name) or n.partitions]
     addresses = {
         address
         for config in configs

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from urllib.parse import urlsplit
 
+from dynamo import api
 from dynamo.cli.support.session import Session
 from dynamo.client.failure import Failure
 from dynamo.client.login import Login
@@ -34,7 +35,7 @@ def find_balancer_s3_url(session: Session, node_addresses: Iterable[str]) -> str
         return None
     client = NodeClient(NodeList(s3_url, None), session.timing, Login(s3_url, ca=session.login.ca))
     try:
-        response = client.get_once("/")
+        response = client.call_once(api.node.get_front_page())
     except Failure, NetworkError:
         return None
     return s3_url if "X-Amz-Request-Id" in response.headers else None

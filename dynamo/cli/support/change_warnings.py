@@ -2,13 +2,19 @@
 
 from collections.abc import Collection
 
+from dynamo.api.buckets import ChangedBucketJson
+from dynamo.api.settings import Settings
 from dynamo.cli.support.session import warn
-from dynamo.client.node_client import NodeAnswer
+from dynamo.client.calls import Answer
 from dynamo.text.phrases import escape_control_chars
 
 
-def print_warnings(response: NodeAnswer, *, except_for: Collection[str] = ()) -> None:
+def print_warnings(
+    response: Answer[ChangedBucketJson] | Answer[Settings],
+    *,
+    except_for: Collection[str] = (),
+) -> None:
     """Print the warnings, except for the settings that the user has already confirmed."""
-    for warning in response.json().get("warnings", ()):
-        if warning["setting"] not in except_for:
-            warn(escape_control_chars(warning["message"]))
+    for warning in response.value.warnings or ():
+        if warning.setting not in except_for:
+            warn(escape_control_chars(warning.message))

@@ -6,12 +6,13 @@ omitted, because file names are untrusted.
 
 import re
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
+from dynamo import api
+from dynamo.api.route import Call
 from dynamo.cli.support.session import Session
-from dynamo.client.node_client import quote_segment
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -25,8 +26,9 @@ def complete_member(
     ctx: click.Context, param: click.Parameter, incomplete: str
 ) -> list[CompletionItem[str]]:
     """Return the members whose names begin with `incomplete`."""
-    members = _fetch_entries(ctx, "/v1/cluster", "members", "evicted_members")
-    return _make_completions((member["name"] for member in members), incomplete)
+    cluster = _fetch(ctx, api.cluster.get_cluster())
+    members = [*cluster.members, *cluster.evicted_members] if cluster else []
+    return _make_completions((member.name for member in members), incomplete)
 
 
 def complete_path(ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:
@@ -35,15 +37,15 @@ def complete_path(ctx: click.Context, incomplete: str) -> list[CompletionItem[st
         completions = complete_path(ctx, incomplete.removeprefix("s3://"))
         return _make_completions((f"s3://{item.value}" for item in completions), incomplete)
     if "/" not in incomplete:
-        buckets = _fetch_entries(ctx, "/v1/buckets", "buckets")
-        return _make_completions((f"{bucket_info['name']}/" for bucket_info in buckets), incomplete)
+        listing = _fetch(ctx, api.buckets.list_buckets())
+        buckets = listing.buckets if listing else []
+        return _make_completions((f"{each.name}/" for each in buckets), incomplete)
     bucket, _, prefix = incomplete.partition("/")
     if not bucket:
         return []
-    url = f"/v1/buckets/{quote_segment(bucket)}/objects"
-    query = f"?prefix={quote_segment(prefix)}&delimiter=/&limit={NAMES_MAX}"
-    files = _fetch_entries(ctx, url + query, "objects", "prefixes")
-    keys = (entry if isinstance(entry, str) else entry["key"] for entry in files)
+    query: api.files.ListQuery = {"prefix": prefix, "delimiter": "/", "limit": NAMES_MAX}
+    page = _fetch(ctx, api.files.list_objects(bucket, query))
+    keys = [*(file.key for file in page.objects), *page.prefixes] if page else []
     return _make_completions((f"{bucket}/{key}" for key in keys), incomplete)
 
 
@@ -58,18 +60,16 @@ def complete_any_path(ctx: click.Context, incomplete: str) -> list[CompletionIte
     return [local_files, *complete_path(ctx, incomplete)]
 
 
-def _fetch_entries(ctx: click.Context, path: str, *fields: str) -> list[Any]:
-    """GET `path` and concatenate the list `fields` of the response. Return [] on failure."""
+def _fetch[R](ctx: click.Context, call: Call[R]) -> R | None:
+    """Return the reply, or None on failure."""
     root = ctx.find_root()
     session = root.ensure_object(Session)
     session.node = ctx.params.get("node") or root.params.get("node") or session.node
     try:
-        response = session.client(READ_TIMEOUT_S).get_once(path)
+        response = session.client(READ_TIMEOUT_S).call_once(call)
     except OSError:
-        return []
-    if response.status != 200:
-        return []
-    return [entry for field in fields for entry in response.json().get(field, ())]
+        return None
+    return response.value if response.status == 200 else None
 
 
 def _make_completions(names: Iterable[str], incomplete: str) -> list[CompletionItem[str]]:

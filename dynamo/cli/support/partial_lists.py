@@ -1,17 +1,22 @@
 """Tells whether a node has left entries out of a list, because the client may not see them."""
 
 import click
+from msgspec import UNSET
 
-from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo import api
+from dynamo.api.buckets import BucketsJson
+from dynamo.api.mirrors import MirrorsJson
+from dynamo.client.calls import Answer
+from dynamo.client.node_client import NodeClient
 
 
-def is_partial(client: NodeClient, path: str, response: NodeAnswer) -> bool:
-    """Return True unless `response`, the list at `path`, is known to be complete."""
-    if (is_marked := response.json().get("partial")) is not None:
-        return bool(is_marked)
+def is_partial(client: NodeClient, answer: Answer[BucketsJson | MirrorsJson]) -> bool:
+    """Return True unless a list is known to be complete."""
+    if answer.value.partial is not UNSET:
+        return answer.value.partial
     # An older node does not say so. It filters the list for any key, unless access is open.
-    return client.prefers_key(path) and (
-        client.request("GET", "/v1/access").json()["access"] != "open"
+    return client.prefers_key(answer.route.path) and (
+        client.call(api.access.get_access()).value.access != "open"
     )
 
 

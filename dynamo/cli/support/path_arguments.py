@@ -1,12 +1,14 @@
 """BUCKET/KEY paths as arguments of commands: their types, parsing and existence checks."""
 
 from collections.abc import Callable, Iterator
-from typing import Any
 
 import click
 
+from dynamo import api
+from dynamo.api.files import FilePageJson, ListedFileJson
+from dynamo.client.calls import Answer
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
-from dynamo.client.node_client import NodeAnswer, NodeClient
+from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath, list_pages
 
 SCHEME = "s3://"
@@ -33,10 +35,10 @@ def parse_file_path(text: str) -> StoredPath:
     return path
 
 
-def list_folder(client: NodeClient, path: StoredPath) -> Iterator[dict[str, Any]]:
+def list_folder(client: NodeClient, path: StoredPath) -> Iterator[ListedFileJson]:
     """Yield the listing entry of each file under a folder, recursively."""
     for response in list_pages(client, path, recursive=True):
-        yield from response.json()["objects"]
+        yield from response.value.objects
 
 
 class Probe[T]:
@@ -61,18 +63,19 @@ class Probe[T]:
             self.refusal = failure
 
 
-def find_file(client: NodeClient, path: StoredPath) -> NodeAnswer | None:
+def find_file(client: NodeClient, path: StoredPath) -> Answer[FilePageJson] | None:
     """Return a listing response with just this file, or None if it does not exist."""
     # An exact match sorts first among the keys with this prefix.
-    query: dict[str, str | int] = {"prefix": path.key, "limit": 1}
-    response = client.request("GET", f"{path.bucket_url}/objects", query)
-    entries = response.json()["objects"]
-    return response if entries and entries[0]["key"] == path.key else None
+    response = client.call(api.files.list_objects(path.bucket, {"prefix": path.key, "limit": 1}))
+    entries = response.value.objects
+    return response if entries and entries[0].key == path.key else None
 
 
 def is_file(client: NodeClient, path: StoredPath) -> bool:
     # Read one byte, because a HEAD error has no message. An empty file gives 416.
-    response = client.request("GET", path.url, headers={"Range": "bytes=0-0"}, accept=(404, 416))
+    response = client.call(
+        api.files.get_object(*path, {}), headers={"Range": "bytes=0-0"}, accept=(404, 416)
+    )
     return response.status != 404
 
 

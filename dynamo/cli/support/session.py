@@ -9,11 +9,13 @@ from typing import Any
 
 import click
 
+from dynamo import api
+from dynamo.client.calls import NodeAnswer
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.known_members import MemberCache, member_cache_file
 from dynamo.client.login import Login, effective_login
 from dynamo.client.network_errors import COMMAND_ADVICE, MEMBER_ADVICE, ErrorAdvice
-from dynamo.client.node_client import READ_TIMEOUT_S, REAL_TIME, NodeAnswer, NodeClient, Timing
+from dynamo.client.node_client import READ_TIMEOUT_S, REAL_TIME, NodeClient, Timing
 from dynamo.client.node_list import DEFAULT_NODE, NodeList, display_url, node_url
 from dynamo.common.paths import exists
 
@@ -92,7 +94,7 @@ class Session:
     def _cluster_ca(self) -> str:
         """The nodes' CA, read over a verified connection. A load balancer may have another one."""
         try:
-            return str(self.client().get_once("/v1/secret/ca").json().get("ca", ""))
+            return str(self.client().call_once(api.secret.get_ca()).value.ca)
         except OSError, Failure:
             return ""  # The user's own CA may be enough.
 

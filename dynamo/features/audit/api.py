@@ -130,7 +130,7 @@ class AuditApi:
 
 def _add_wording(page: api.AuditPageJson) -> api.AuditPageJson:
     for entry in page.entries:
-        entry.action_text, entry.target_text = describe_action(msgspec.to_builtins(entry))
+        entry.action_text, entry.target_text = describe_action(entry)
     return page
 
 

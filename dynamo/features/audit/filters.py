@@ -2,8 +2,8 @@
 
 import re
 from collections.abc import Mapping
-from typing import Any
 
+from dynamo.api.audit import AuditEntry
 from dynamo.features.audit.wording import describe_client, describe_holder, shorten_key_id
 from dynamo.text.phrases import escape_control_chars, format_access_key
 from dynamo.text.timestamps import read_timestamp_range, read_timestamp_span
@@ -25,13 +25,10 @@ def is_printed_client(text: str) -> bool:
     return is_shortened or " " in text
 
 
-def matches_printed_client(entry: Mapping[str, Any], text: str) -> bool:
+def matches_printed_client(entry: AuditEntry, text: str) -> bool:
     """Return True if the command or the console shows a key of the entry like this."""
-    keys = [
-        (entry[f"{role}key"], entry.get(f"{role}name", ""))
-        for role in ("", "claimed_", "target_")
-        if f"{role}key" in entry
-    ]
+    others = [(entry.claimed_key, entry.claimed_name), (entry.target_key, entry.target_name)]
+    keys = [(entry.key, entry.name), *(pair for pair in others if pair[0])]
     if _START_OF_KEY_ID.fullmatch(text):
         return any(key.startswith(text) for key, _ in keys)
     spellings = [describe_client(entry)]
@@ -39,7 +36,7 @@ def matches_printed_client(entry: Mapping[str, Any], text: str) -> bool:
         short_id = shorten_key_id(key)
         spellings += [short_id, format_access_key(short_id, name), format_access_key(key, name)]
         spellings.append(f"{name} {key}")
-    if "subject" in entry:
+    if entry.subject:
         key, name = keys[0]
         spellings += [describe_holder(entry), f"{describe_holder(entry)} as {name} {key}"]
     return text in spellings or text.replace("...", "…") in spellings

@@ -121,9 +121,7 @@ class AuditQuery(msgspec.Struct, frozen=True):
         named_keys = entry.claimed_key, entry.claimed_name, entry.target_key, entry.target_name
         if self.key in ("", entry.key, entry.name, *named_keys) or has_subject(entry, self.key):
             return True
-        return is_printed_client(self.key) and matches_printed_client(
-            msgspec.to_builtins(entry), self.key
-        )
+        return is_printed_client(self.key) and matches_printed_client(entry, self.key)
 
     def _matches_file(self, entry: AuditEntry) -> bool:
         if matches_file_filter(entry.file, self.file):

@@ -1,8 +1,6 @@
 """The words for an entry in its JSON form. The command and the console show the same ones."""
 
-from collections.abc import Mapping
-from typing import Any
-
+from dynamo.api.audit import AuditEntry
 from dynamo.features.audit.moves import find_destination
 from dynamo.text.phrases import format_access_key
 
@@ -33,71 +31,71 @@ _KEY_ACTIONS = {
 _GRANT_ROUTES = ("/v1/buckets/<bucket>/keys/<key_id>", "/v1/keys/<key_id>/rights")
 
 
-def describe_action(entry: Mapping[str, Any]) -> tuple[str, str]:
+def describe_action(entry: AuditEntry) -> tuple[str, str]:
     """Return what was done, such as "delete version", and to what."""
-    action = entry["action"]
-    target = entry.get("file") or entry["target"]
-    if action == "PUT /v1/buckets/<bucket>" and entry["status"] == 200 and entry.get("changes"):
+    action = entry.action
+    target = entry.file or entry.target
+    if action == "PUT /v1/buckets/<bucket>" and entry.status == 200 and entry.changes:
         return "change bucket", target  # The entry is from before PATCH.
-    if bucket_action := _BUCKET_ACTIONS.get((action, entry["status"])):
+    if bucket_action := _BUCKET_ACTIONS.get((action, entry.status)):
         return bucket_action, target
     if action == "PUT /v1/buckets/<bucket>/settings":
-        settings = ", ".join(change["setting"] for change in entry.get("changes", ()))
+        settings = ", ".join(change.setting for change in entry.changes)
         return f"change {settings or 'settings'}", target
-    if destination := find_destination(action, entry["target"]):
+    if destination := find_destination(action, entry.target):
         # A move that has not come to its delete has only the new name.
         is_whole = target != destination
         return "move", f"{target} to {destination}" if is_whole else f"to {destination}"
-    if entry["kind"] in ("delete", "expiry"):
+    if entry.kind in ("delete", "expiry"):
         if not target.partition("/")[2]:
             return "delete bucket", target
-        return "delete version" if "version" in entry else "delete", target
+        return "delete version" if entry.version else "delete", target
     method, _, route = action.partition(" ")
     if not route:  # An action of S3.
         return action, target
     if route in _GRANT_ROUTES:
         return "allow" if method == "PUT" else "disallow", _describe_grants(entry)
-    if action in _KEY_ACTIONS and entry["kind"] != "request":  # That is a dry run.
-        return _KEY_ACTIONS[action], _describe_key(entry, "target_") or entry["target"]
-    if entry["target"].startswith("/"):
-        return method, entry["target"]
-    return method, f"{route.partition('/<')[0]}: {entry['target']}"
+    if action in _KEY_ACTIONS and entry.kind != "request":  # That is a dry run.
+        return _KEY_ACTIONS[action], _describe_key(
+            entry.target_key, entry.target_name
+        ) or entry.target
+    if entry.target.startswith("/"):
+        return method, entry.target
+    return method, f"{route.partition('/<')[0]}: {entry.target}"
 
 
-def _describe_grants(entry: Mapping[str, Any]) -> str:
+def _describe_grants(entry: AuditEntry) -> str:
     """Return a text such as "read in docs/2026/ for app"."""
-    target: str = entry["target"]
-    if not (grantee := _describe_key(entry, "target_")):
+    target = entry.target
+    if not (grantee := _describe_key(entry.target_key, entry.target_name)):
         return target
     if not target.startswith("/"):
-        return target.removesuffix(entry["target_key"]) + grantee
-    removals = (change["old"] for change in entry.get("changes", ()))
+        return target.removesuffix(entry.target_key) + grantee
+    removals = (change.old for change in entry.changes)
     grants = [grant for old in removals if isinstance(old, list) for grant in old]
     text = ", ".join(grant.replace(" ", " in ", 1) for grant in grants)
-    return f"{text or 'in ' + entry.get('file', '*/')} for {grantee}"
+    return f"{text or 'in ' + (entry.file or '*/')} for {grantee}"
 
 
-def describe_client(entry: Mapping[str, Any]) -> str:
+def describe_client(entry: AuditEntry) -> str:
     """Return who made a request, such as "ann at Keycloak (Ann) as app (DKABCDEF…)"."""
-    client = _describe_key(entry)
-    if claimed_key := _describe_key(entry, "claimed_"):
+    client = _describe_key(entry.key, entry.name)
+    if claimed_key := _describe_key(entry.claimed_key, entry.claimed_name):
         client += f" claiming {claimed_key}"
-    return f"{describe_holder(entry)} as {client}" if "subject" in entry else client
+    return f"{describe_holder(entry)} as {client}" if entry.subject else client
 
 
-def _describe_key(entry: Mapping[str, Any], role: str = "") -> str:
+def _describe_key(key: str, name: str) -> str:
     """Return the name and the ID in the fields whose names begin with `role`, or ""."""
-    key = entry.get(f"{role}key", "")
-    name = entry.get(f"{role}name", "")
     if name not in ("", key) and len(key) > 2 * ID_CHARS:
         key = shorten_key_id(key)
     return format_access_key(key, name)
 
 
-def describe_holder(entry: Mapping[str, Any]) -> str:
-    issuer = f" at {entry['issuer_name']}" if "issuer_name" in entry else ""
-    display_name = f" ({entry['display_name']})" if "display_name" in entry else ""
-    return f"{entry['subject']}{issuer}{display_name}"
+def describe_holder(entry: AuditEntry) -> str:
+    issuer = f" at {entry.issuer_name}" if entry.issuer_name else ""
+    display_name = f" ({entry.display_name})" if entry.display_name else ""
+    return f"{entry.subject}{issuer}{display_name}"
 
 
 def shorten_key_id(key_id: str) -> str:

@@ -6,12 +6,12 @@ from collections.abc import Iterator
 
 import attrs
 
+from dynamo.api.problem_reports import MIGRATION_UNFINISHED
 from dynamo.api.problems import Remedy
 from dynamo.features.migration.rules.state import state_of
 from dynamo.kernel.storage.bucket_table import BucketTable
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.text.phrases import format_names
-from dynamo.text.problem_reports import MIGRATION_UNFINISHED
 
 NAMED_MAX = 20
 

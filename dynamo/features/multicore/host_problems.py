@@ -7,6 +7,7 @@ import attrs
 import msgspec
 from twisted.internet.defer import Deferred
 
+from dynamo.api.problem_reports import REPLICAS_LOST
 from dynamo.api.problems import Subject
 from dynamo.api.redundancy import FailureTolerance, Partitions
 from dynamo.features.multicore.processes import LocalProcesses
@@ -16,7 +17,6 @@ from dynamo.ops.problems.rules.snapshot import Problem, TimedProblem
 from dynamo.ops.problems.self_check import SelfCheck
 from dynamo.ops.redundancy.known_losses import KnownLosses
 from dynamo.runtime.outcomes import gather_results
-from dynamo.text.problem_reports import REPLICAS_LOST
 
 PER_PROCESS_CODES = frozenset(
     (

@@ -4,8 +4,14 @@ from collections.abc import Callable, Iterable
 
 import attrs
 import msgspec
+from msgspec.structs import asdict, replace
 
 from dynamo.api import problems as api
+from dynamo.api.problem_reports import (
+    make_unknown_problem,
+    merge_reports,
+    rank_severity,
+)
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.shared_result import MAX_AGE_HEADER, read_max_age
@@ -16,14 +22,12 @@ from dynamo.ops.health.service import HealthCollector, Reports
 from dynamo.ops.problems.api import problem_json
 from dynamo.ops.problems.rules.snapshot import TimedProblem
 from dynamo.rest.serving import serve
-from dynamo.text.problem_reports import (
-    Json,
-    add_up_orphans,
-    make_unknown_problem,
-    merge_reports,
-    rank_severity,
-)
+from dynamo.text.phrases import format_names, format_size
 from dynamo.text.timestamps import timestamp
+
+
+class _SizedProblem(api.NodeProblemJson):
+    size_bytes: int = 0
 
 
 @attrs.define(eq=False, repr=False)
@@ -58,35 +62,49 @@ class HealthApi:
         }
         hosts = {*reports, *map(host_of, view.layout.names())}
         problems = merge_reports(_list_problems(own_host, own_problems), other_problems, hosts)
-        problems += ({**problem, "node": own_host} for problem in self._describe_unknown(reports))
+        problems += self._describe_unknown(own_host, reports)
+        problems = sorted(_add_up_orphans(problems), key=rank_severity)
         return api.ClusterHealthJson(
-            msgspec.convert(
-                sorted(add_up_orphans(problems), key=rank_severity), list[api.NodeProblemJson]
-            ),
+            msgspec.convert(problems, list[api.NodeProblemJson], from_attributes=True),
             self.collector.host_problems.partitions(),
             self.collector.host_problems.tolerance(),
             [_describe_node(host, reports[host]) for host in sorted(reports)],
         )
 
-    def _describe_unknown(self, reports: Reports) -> list[Json]:
+    def _describe_unknown(self, own_host: str, reports: Reports) -> list[_SizedProblem]:
         now = timestamp(int(self.wall_clock() * 1000))
         reasons = {host: report for host, report in reports.items() if isinstance(report, str)}
         self._unknown_since = {host: self._unknown_since.get(host, now) for host in reasons}
         return [
-            {**make_unknown_problem(host, reason), "since": self._unknown_since[host]}
+            _SizedProblem(
+                **asdict(make_unknown_problem(host, reason)) | {"since": self._unknown_since[host]},
+                node=own_host,
+            )
             for host, reason in reasons.items()
         ]
 
 
-def _list_problems(host: str, problems: Iterable[TimedProblem]) -> list[Json]:
+def _list_problems(host: str, problems: Iterable[TimedProblem]) -> list[_SizedProblem]:
     return [
-        {
-            **msgspec.to_builtins(problem_json(problem, since)),
-            "node": host,
-            "size_bytes": problem.size_bytes,
-        }
+        _SizedProblem(
+            **asdict(problem_json(problem, since)), node=host, size_bytes=problem.size_bytes
+        )
         for problem, since in problems
     ]
+
+
+def _add_up_orphans(problems: list[_SizedProblem]) -> list[_SizedProblem]:
+    """Replace the members' shares of the orphaned fragments with their sum."""
+    shares = [problem for problem in problems if problem.code == "fragments_orphaned"]
+    if len(shares) < 2:
+        return problems
+    size = format_size(sum(share.size_bytes for share in shares))
+    nodes = format_names({share.about for share in shares})
+    message = (
+        f"{size} of fragments belong to files that no node has a record of (found by {nodes})."
+    )
+    total = replace(shares[0], about="cluster", says=message)
+    return [total if p is shares[0] else p for p in problems if p not in shares[1:]]
 
 
 def _describe_node(host: str, report: HealthReply | api.MissingReason) -> api.NodeHealthJson:

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from twisted.internet.defer import Deferred
 
+from dynamo.api.problem_reports import SURVEY_CODES
 from dynamo.api.problems import MissingReason
 from dynamo.http.shared_result import SharedResult
 from dynamo.kernel.hosts import host_of, members_by_host
@@ -13,7 +14,6 @@ from dynamo.ops.health.messages import HealthRead, HealthReply
 from dynamo.ops.health.readiness import ReadinessCheck
 from dynamo.ops.problems.api import HostProblemProvider
 from dynamo.ops.redundancy.watch import INTERVAL_PER_MEMBER_S, INTERVAL_S
-from dynamo.text.problem_reports import SURVEY_CODES
 
 TIMEOUT_S = 2.5
 """The deadline for all reports. It exceeds that with which a host asks its own processes."""

@@ -2,13 +2,13 @@
 
 from collections.abc import Iterator
 
+from dynamo.api.problem_reports import SEED_VETOED
 from dynamo.api.problems import Remedy
 from dynamo.kernel.hosts import host_of
 from dynamo.kernel.membership.membership import Membership
 from dynamo.kernel.membership.merging.meetings import Meeting
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.text.phrases import format_names
-from dynamo.text.problem_reports import SEED_VETOED
 
 _REMEDIES: tuple[Remedy, ...] = (
     Remedy(

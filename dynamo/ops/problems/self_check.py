@@ -14,6 +14,7 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.api.problem_reports import OUTAGE_CODES
 from dynamo.api.problems import Remedy
 from dynamo.kernel.assembly.kernel import Kernel
 from dynamo.kernel.hosts import format_process, host_of, process_index_of
@@ -41,7 +42,6 @@ from dynamo.runtime.checks import CheckRunner
 from dynamo.runtime.repeater import Repeater
 from dynamo.runtime.stalls import timed
 from dynamo.text.phrases import format_names
-from dynamo.text.problem_reports import OUTAGE_CODES
 
 CHECK_FAILED = "check_failed"
 

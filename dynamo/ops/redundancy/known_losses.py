@@ -7,6 +7,7 @@ import attrs
 import msgspec
 
 from dynamo.api import redundancy as api
+from dynamo.api.problem_reports import REPLICAS_LOST
 from dynamo.api.problems import Remedy, Subject
 from dynamo.errors import NoSuchBucket
 from dynamo.http.request import Request
@@ -18,7 +19,6 @@ from dynamo.kernel.model.formats.losses import LOSS_PREFIX, StoredLoss
 from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.rest.serving import serve
 from dynamo.text.phrases import render_names
-from dynamo.text.problem_reports import REPLICAS_LOST
 from dynamo.text.timestamps import timestamp
 
 NAMED_BUCKETS_MAX = 200

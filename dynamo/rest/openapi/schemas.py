@@ -12,6 +12,7 @@ from typing import Any, Required, get_args, get_origin, get_type_hints
 import msgspec
 from msgspec import inspect as types
 
+from dynamo.api.route import ALWAYS_SENT
 from dynamo.http.route_description import documented
 
 Schema = dict[str, Any]
@@ -74,6 +75,7 @@ class SchemaRegistry:
             placeholder = components[key]
             placeholder["title"] = names[key]
             _add_descriptions(placeholder, cls, self._docstrings)
+            _require_later_fields(placeholder, cls)
             if cls in request_classes or cls in form_classes:
                 _move_defaults_to_descriptions(placeholder)
             if cls in request_classes:
@@ -140,6 +142,13 @@ def _add_descriptions(schema: Schema, cls: type, docstrings: _FieldDocstringRead
             schema["properties"][field.encode_name]["description"] = format_docstring(
                 descriptions[field.name]
             )
+
+
+def _require_later_fields(schema: Schema, cls: type) -> None:
+    """List the fields that are `ALWAYS_SENT` as required."""
+    for field in _list_fields(cls):
+        if isinstance(field.type, types.Metadata) and field.type.extra == ALWAYS_SENT.extra:
+            schema["required"].append(field.encode_name)
 
 
 def _move_defaults_to_descriptions(schema: Schema) -> None:

@@ -1,11 +1,14 @@
 """Plans the changes of one bucket. The node's own rules judge each step."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from shlex import quote
 from typing import Any
 
 import attrs
 
+from dynamo import api
+from dynamo.api.route import Route
+from dynamo.api.settings import Settings
 from dynamo.cli.apply.rules.declaration import BUCKET_SETTINGS, Entry
 from dynamo.cli.apply.rules.descriptions import describe_change
 from dynamo.cli.apply.rules.documents import encode_policy, normalize_policy
@@ -19,7 +22,7 @@ from dynamo.cli.apply.rules.steps import (
     Plan,
     RetentionChange,
     Step,
-    make_path,
+    locate,
 )
 from dynamo.cli.settings_preview import preview_change
 from dynamo.cli.version_retention import list_earlier_expiries
@@ -40,6 +43,11 @@ _WITH_OWN_STEPS = ("public", "default_retention", "website", "policy", _BLOCK, "
 _PLAIN = [name for name in BUCKET_SETTINGS if name not in _WITH_OWN_STEPS]
 _PROPERTIES = [name for name in _PLAIN if APPLY_FIELDS[name] in PROPERTY_DEFAULTS]
 _SETTINGS = [name for name in _PLAIN if name not in _PROPERTIES]
+_ROUTES: Mapping[str, Route[..., Any]] = {
+    "": api.buckets.change_bucket,
+    "settings": api.settings.change_settings,
+    "code": api.erasure_coding.set_code,
+}
 _FILE_NAMES = {field: name for name, field in APPLY_FIELDS.items()}
 _PUBLIC_LEVELS = (None, "read", "list")
 
@@ -159,9 +167,9 @@ class _BucketPlanner:
         return changes, body
 
     def _make_step(self, phase: Phase, route: str, changes: list[Change], body: Json) -> Step:
-        path = f"{make_path('buckets', self.bucket.name)}/{route}".removesuffix("/")
+        target = locate(_ROUTES[route], self.bucket.name)
         probe = {"bucket": self.bucket.name, route or "properties": body}
-        return Step(phase, self.bucket, changes, "PUT" if route else "PATCH", path, body, probe)
+        return Step(phase, self.bucket, changes, *target, body, probe)
 
 
 def _encode_value(name: str, value: Any) -> Any:
@@ -197,7 +205,11 @@ def _check_kind(bucket: Entry, state: State, force: bool) -> Iterator[Note]:
 def _check_keep_old(plan: Plan, bucket: Entry, current: Json) -> None:
     """Report the rules that the file does not name, and that would override its `keep_old`."""
     if "keep_old" in bucket.settings:
-        for expiry in list_earlier_expiries(current, bucket.settings["keep_old"]):
+        rules = Settings(
+            lifecycle=current.get("lifecycle", {}), other_rules=current.get("other_rules", [])
+        )
+        retention = bucket.settings["keep_old"]
+        for expiry in list_earlier_expiries(rules, retention and retention["days"]):
             message = f"{expiry.describe()} Give {bucket.name} a `lifecycle` without it."
             notes = plan.blockers if expiry.is_bucket_wide else plan.warnings
             notes.append(Note(bucket.line_of("keep_old"), message))

@@ -10,8 +10,9 @@ import attrs
 from msgspec import UNSET
 
 from dynamo.api.erasure_coding import AFTER_S_MAX
+from dynamo.api.keys import KeyJson
 from dynamo.api.limits import REPLICAS_MAX
-from dynamo.api.settings import DAYS_MAX, OldVersions
+from dynamo.api.settings import DAYS_MAX, OldVersions, Settings
 from dynamo.cli.apply.rules import documents
 from dynamo.cli.apply.rules.mappings import READERS, SWITCH, read_keyword
 from dynamo.cli.apply.rules.yaml_tree import Value, parse_tree
@@ -66,10 +67,12 @@ class Entry:
         fields = self.source.fields()
         return (fields.get(setting) or fields.get(f"{setting}_file") or self.source).line
 
-    def find_fixed_difference(self, key: Mapping[str, Any]) -> str:
+    def find_fixed_difference(self, key: KeyJson) -> str:
         """Return a setting that differs from an existing key's and cannot change, or ""."""
-        names = ("name", "create_buckets")
-        return next((name for name in names if self.settings.get(name, key[name]) != key[name]), "")
+        fixed = {"name": key.name, "create_buckets": key.create_buckets}
+        return next(
+            (name for name, old in fixed.items() if self.settings.get(name, old) != old), ""
+        )
 
     @property
     def subject(self) -> str:
@@ -247,8 +250,8 @@ def _join_lifecycle(settings: dict[str, Any], fields: Mapping[str, Value]) -> di
         properties = BucketProperties().with_documents(0, {LIFECYCLE: encode_rules(rules)})
         retention = settings.pop("keep_old")
         own_retention, _, other_rules = describe_rules(properties)
-        declared = {"lifecycle": rules_to_json(rules), "other_rules": other_rules}
-        expiries = list_earlier_expiries(declared, retention)
+        declared = Settings(lifecycle=rules_to_json(rules), other_rules=other_rules)
+        expiries = list_earlier_expiries(declared, retention and retention["days"])
         if own_retention or any(expiry.is_bucket_wide for expiry in expiries):
             raise fields["keep_old"].error("A lifecycle rule expires old versions too. Keep one.")
         if retention:

@@ -7,7 +7,9 @@ from typing import Any
 
 import attrs
 import yaml
+from msgspec.structs import replace
 
+from dynamo.api.keys import KeyJson
 from dynamo.cli.apply.rules.declaration import (
     ALL_BUCKETS,
     RAW_PREFIX,
@@ -80,15 +82,15 @@ class _Exporter:
         variables = _name_variables(self.state.keys)
         for key_id, key in sorted(self.state.keys.items()):
             if not self._is_faithful("keys", key_id, {}):
-                reason = "It is disabled" if key["disabled"] else "No entry can describe it"
+                reason = "It is disabled" if key.disabled else "No entry can describe it"
                 self.warnings.append(f"The file lacks the key {key_id}. {reason}.")
                 continue
             fields, omissions = self._select("keys", key_id, _format_key(key))
             if read_key_policy(key) == OPAQUE_POLICY:
                 omissions.append("policy")
-            if any(grant["bucket"] == ALL_BUCKETS for grant in key["rights"]):
+            if any(grant.bucket == ALL_BUCKETS for grant in key.rights):
                 omissions.append("grants in the bucket named *")
-            self._report(f"key {key_id}", omissions + ["email"] * bool(key["email"]))
+            self._report(f"key {key_id}", omissions + ["email"] * bool(key.email))
             if "policy" in omissions:
                 # Without its Deny statements, a copy of the key might be allowed more.
                 self.warnings.append(f"The file cannot create the key {key_id} without its policy.")
@@ -154,16 +156,20 @@ def _format_bucket(name: str, bucket: Json) -> Json:
     return _drop_empty(fields | converted_fields)
 
 
-def _format_key(key: Json) -> Json:
+def _format_key(key: KeyJson) -> Json:
     # In a file, the name * would mean all buckets.
-    rights = [grant for grant in key["rights"] if grant["bucket"] != ALL_BUCKETS]
-    grants = sorted(set(list_grants({**key, "rights": rights})))
+    rights = [grant for grant in key.rights if grant.bucket != ALL_BUCKETS]
+    grants = sorted(set(list_grants(replace(key, rights=rights))))
     policy = read_key_policy(key)
-    fields = {name: key.get(name) for name in ("create_buckets", "observe", "expires")}
+    fields: dict[str, Any] = {
+        "create_buckets": key.create_buckets,
+        "observe": key.observe,
+        "expires": key.expires,
+    }
     for right in RIGHTS:
         fields[right] = [_format_grant(grant) for grant in grants if grant.right == right]
     fields["policy"] = policy != OPAQUE_POLICY and policy
-    return ({} if key["name"] == key["id"] else {"name": key["name"]}) | _drop_empty(fields)
+    return ({} if key.name == key.id else {"name": key.name}) | _drop_empty(fields)
 
 
 def _format_grant(grant: Grant) -> str | Json:

@@ -7,6 +7,8 @@ from urllib import parse
 
 import attrs
 
+from dynamo import api
+from dynamo.api.keys import KeyJson
 from dynamo.cli.apply.rules import interim_policies
 from dynamo.cli.apply.rules.declaration import ALL_BUCKETS, RAW_PREFIX, Entry, Grant
 from dynamo.cli.apply.rules.descriptions import describe_change
@@ -26,7 +28,7 @@ from dynamo.cli.apply.rules.steps import (
     Phase,
     Plan,
     Step,
-    make_path,
+    locate,
 )
 from dynamo.cli.apply.rules.wider_access import find_exceeded_grant
 from dynamo.features.access.rules.entries import KeyPolicy
@@ -60,8 +62,8 @@ class KeyPlanner:
         line = key.source.line
         if key.is_revoked:
             if exists:
-                path = make_path("keys", key.name)
-                plan.steps.append(Step(Phase.REVOCATIONS, key, [Change("revoke")], "DELETE", path))
+                target = locate(api.keys.revoke_key, key.name)
+                plan.steps.append(Step(Phase.REVOCATIONS, key, [Change("revoke")], *target))
             return
         for grant in key.grants:
             is_known = grant.bucket in self.new_buckets or grant.bucket in self.state.buckets
@@ -84,7 +86,7 @@ class KeyPlanner:
         return any(step.phase < Phase.BUCKET_POLICIES for step in plan.steps)
 
     def _plan_changes(self, plan: Plan, key: Entry) -> None:
-        existing = self.state.keys.get(key.name, {})
+        existing = self.state.keys.get(key.name)
         plan.steps += self._plan_policy(key, existing) if existing else self._plan_creation(key)
         plan.warnings += _review_policy(key, existing)
         self._plan_expiry(plan, key, existing)
@@ -107,14 +109,14 @@ class KeyPlanner:
             yield _create_key(key, first_policy, [], buckets)
             yield _set_policy(Phase.PERMISSIONS, key, changes, document)
 
-    def _plan_policy(self, key: Entry, existing: Json) -> Iterator[Step]:
+    def _plan_policy(self, key: Entry, existing: KeyJson) -> Iterator[Step]:
         old_policy = read_key_policy(existing)
         document = key.settings.get("policy", None if old_policy == SUSPENSION else old_policy)
         new_policy = normalize_policy(document)
         if new_policy == old_policy:
             return
         if self.new_buckets and (
-            existing["in_all_buckets"]
+            existing.in_all_buckets
             or old_policy == OPAQUE_POLICY
             or interim_policies.can_allow(old_policy, self.new_buckets)
         ):
@@ -128,8 +130,8 @@ class KeyPlanner:
         changes = [describe_change("policy", old_policy, new_policy)]
         yield _set_policy(Phase.PERMISSIONS, key, changes, document)
 
-    def _plan_expiry(self, plan: Plan, key: Entry, existing: Json) -> None:
-        old_expiry = existing.get("expires")
+    def _plan_expiry(self, plan: Plan, key: Entry, existing: KeyJson | None) -> None:
+        old_expiry = existing.expires if existing else None
         new_expiry = key.settings.get("expires", old_expiry)
         if new_expiry == old_expiry:
             return
@@ -144,19 +146,13 @@ class KeyPlanner:
         if existing:
             phase = Phase.EXTENSIONS if is_extended else Phase.REVOCATIONS
             changes = [describe_change("expires", old_expiry, new_expiry)]
-            path = make_path("keys", key.name, "expiry")
-            plan.steps.append(Step(phase, key, changes, "PUT", path, {"expires": new_expiry}))
+            target = locate(api.keys.set_key_expiry, key.name)
+            plan.steps.append(Step(phase, key, changes, *target, {"expires": new_expiry}))
 
-    def _plan_grants(self, plan: Plan, key: Entry, existing: Json) -> None:
+    def _plan_grants(self, plan: Plan, key: Entry, existing: KeyJson | None) -> None:
         old_grants = dict.fromkeys(list_grants(existing))
         new_grants = dict.fromkeys(key.grants)
-        if read_key_policy(existing) == SUSPENSION:
-            existing = {**existing, "policy": None}
-        extras = [
-            f"expires {existing[name]}" if name == "expires" else name
-            for name in ("policy", "create_buckets", "observe", "expires")
-            if existing.get(name) and name not in key.settings
-        ]
+        extras = _list_undeclared(key, existing) if existing else []
         for grant in (grant for grant in old_grants if grant not in new_grants):
             is_fixed = grant.right == "owner" and self.state.creators.get(grant.bucket) == key.name
             if not is_fixed and is_covered(key, grant, self.named_buckets):
@@ -189,12 +185,23 @@ def _note_wider_grant(key: Entry, declared: Grant, grant: Grant, *, is_fixed: bo
     return Note(key.line_of(declared.right), f"{message} {advice}")
 
 
-def _plan_observe(key: Entry, existing: Json) -> Iterator[Step]:
-    was_observer = bool(existing.get("observe"))
+def _list_undeclared(key: Entry, existing: KeyJson) -> list[str]:
+    """Describe the settings of a key that its entry does not name."""
+    descriptions = {
+        "policy": existing.policy and read_key_policy(existing) != SUSPENSION and "policy",
+        "create_buckets": existing.create_buckets and "create_buckets",
+        "observe": existing.observe and "observe",
+        "expires": existing.expires and f"expires {existing.expires}",
+    }
+    return [str(text) for name, text in descriptions.items() if text and name not in key.settings]
+
+
+def _plan_observe(key: Entry, existing: KeyJson | None) -> Iterator[Step]:
+    was_observer = bool(existing and existing.observe)
     if (observe := key.settings.get("observe", was_observer)) != was_observer:
         phase, action = (Phase.PERMISSIONS, "allow") if observe else (Phase.REVOCATIONS, "disallow")
-        path = make_path("keys", key.name, "observe")
-        yield Step(phase, key, [Change(f"{action} observe")], "PUT", path, {"observe": observe})
+        target = locate(api.keys.set_key_observe, key.name)
+        yield Step(phase, key, [Change(f"{action} observe")], *target, {"observe": observe})
 
 
 def _plan_new_grant(plan: Plan, key: Entry, grant: Grant) -> None:
@@ -222,7 +229,7 @@ def _explain_absence(key: Entry) -> str:
 def _explain_skip(key: Entry, state: State) -> str:
     """Return why a key cannot be made to match, or ""."""
     refusal = state.key_refusals.get(key.name)
-    current = state.keys.get(key.name, {})
+    current = state.keys.get(key.name)
     reuse = "To give the same user the ID back, create the key with `dynamo key make --reuse-id`."
     if refusal == "key_revoked":
         return (
@@ -239,14 +246,16 @@ def _explain_skip(key: Entry, state: State) -> str:
             "It has another secret in the cluster. Provide that one, or replace it with "
             f"`dynamo key rotate {quote(key.name)} --secret -`."
         )
-    if refusal or current.get("disabled"):
+    if refusal or (current and current.disabled):
         return "An import has disabled it. Give it a new ID and secret."
     if current and (name := key.find_fixed_difference(current)):
-        return f"Its {name} is {json.dumps(current[name])}, and cannot change after creation."
+        return (
+            f"Its {name} is {json.dumps(getattr(current, name))}, and cannot change after creation."
+        )
     return ""
 
 
-def _review_policy(key: Entry, existing: Json) -> Iterator[Note]:
+def _review_policy(key: Entry, existing: KeyJson | None) -> Iterator[Note]:
     if "policy" not in key.settings:
         return
     line = key.line_of("policy")
@@ -254,18 +263,19 @@ def _review_policy(key: Entry, existing: Json) -> Iterator[Note]:
     for text in texts:
         for mistake in list_policy_warnings(KeyPolicy((("", text),))):
             yield Note(line, f"Check the policy of key {key.name}. {mistake}")
-    if read_key_policy(existing) not in (None, SUSPENSION):
-        old_texts = existing["policy"]["documents"].values()
+    old_policy = existing.policy if existing else None
+    if old_policy and read_key_policy(existing) not in (None, SUSPENSION):
+        old_texts = old_policy.documents.values()
         for warning in list_key_policy_warnings(key.name, old_texts, texts):
             yield Note(line, warning.message)
-    if (existing.get("policy") or {}).get("session"):
+    if old_policy and old_policy.session:
         message = f"Key {key.name} loses its session policy from MinIO, so more may be allowed."
         yield Note(line, message, fails_strict=False)
 
 
 def _set_policy(phase: Phase, key: Entry, changes: list[Change], policy: Json | None) -> Step:
-    path = make_path("keys", key.name, "policy")
-    return Step(phase, key, changes, "PUT" if policy else "DELETE", path, policy, _probe(policy))
+    route = api.key_policies.set_key_policy if policy else api.key_policies.remove_key_policy
+    return Step(phase, key, changes, *locate(route, key.name), policy, _probe(policy))
 
 
 def _probe(policy: Json | None) -> Json | None:
@@ -288,7 +298,9 @@ def _create_key(key: Entry, policy: Json | None, changes: list[Change], buckets:
     lines += (Change(f"regain what the bucket {name} allows this ID") for name in buckets)
     if body["expires"]:
         lines.append(describe_change("expires", None, body["expires"]))
-    return Step(Phase.RESTRICTIONS, key, lines + changes, "POST", "/v1/keys", body, _probe(policy))
+    return Step(
+        Phase.RESTRICTIONS, key, lines + changes, *locate(api.keys.create_key), body, _probe(policy)
+    )
 
 
 def _change_grant(phase: Phase, key: Entry, action: str, grant: Grant) -> Step:
@@ -296,9 +308,9 @@ def _change_grant(phase: Phase, key: Entry, action: str, grant: Grant) -> Step:
     if action == "allow" and is_raw_prefix(grant.prefix):
         fields["raw_prefix"] = True
     probe: dict[str, object] = {action: {"key": key.name, **fields}}
-    path = make_path("keys", key.name, "rights")
+    _, path = locate(api.keys.give_right_in_all, key.name)
     if grant.bucket != ALL_BUCKETS:
-        path = make_path("buckets", grant.bucket, "keys", key.name)
+        _, path = locate(api.keys.give_right, grant.bucket, key.name)
         probe["bucket"] = grant.bucket
     changes = [Change(f"{action} {grant}")]
     if action == "allow":

@@ -3,9 +3,10 @@
 from collections.abc import Iterator, Sequence
 from shlex import quote
 
+from dynamo import api
 from dynamo.cli.apply.rules.declaration import Declaration, Entry
 from dynamo.cli.apply.rules.state import Json, State, has_public_policy
-from dynamo.cli.apply.rules.steps import WHOLE_FILE, Note, Phase, Plan, Step, make_path
+from dynamo.cli.apply.rules.steps import WHOLE_FILE, Note, Phase, Plan, Step, locate
 from dynamo.cli.keys.service_account_rules import (
     format_accounts,
     is_valid,
@@ -138,7 +139,7 @@ def review_service_accounts(
         if names := format_accounts(
             account
             for account in list_service_accounts(state.keys.values(), key.name)
-            if account["id"] not in handled_ids and is_valid(account, state.now)
+            if account.id not in handled_ids and is_valid(account, state.now)
         ):
             message = (
                 f"These service accounts of {key.name} keep their access: {names}. To include "
@@ -149,10 +150,12 @@ def review_service_accounts(
 
 def _may_restrict_key(step: Step) -> bool:
     """Return True if a step removes a grant, changes a key's policy, or shortens its validity."""
-    key_path = make_path("keys", step.entry.name)
-    if step.path == f"{key_path}/expiry":
+    name = step.entry.name
+    if step.path == locate(api.keys.set_key_expiry, name)[1]:
         return step.phase == Phase.REVOCATIONS
-    return step.path == f"{key_path}/policy" or "disallow" in (step.probe or ())
+    return step.path == locate(api.key_policies.set_key_policy, name)[1] or "disallow" in (
+        step.probe or ()
+    )
 
 
 def review_other_keys(keys: Sequence[Entry], state: State) -> Iterator[Note]:
@@ -161,8 +164,8 @@ def review_other_keys(keys: Sequence[Entry], state: State) -> Iterator[Note]:
     lines = {key.source.name: key.source.line for key in keys}
     labels = []
     for key_id, key in state.keys.items():
-        name = key["name"]
-        if key_id in known_ids or key["disabled"] or state.has_passed(key["expires"]):
+        name = key.name
+        if key_id in known_ids or key.disabled or state.has_passed(key.expires):
             continue
         if name in lines:
             yield Note(

@@ -65,7 +65,7 @@ def make_plan(declaration: Declaration, state: State, *, force: bool) -> Plan:
 
 def _list_final_keys(keys: Sequence[Entry], state: State) -> dict[str, str]:
     """Return the name of each key that exists after the run, by its ID."""
-    names = {key_id: key["name"] for key_id, key in state.keys.items()}
+    names = {key_id: key.name for key_id, key in state.keys.items()}
     for key in keys:
         if key.is_revoked:
             names.pop(key.name, None)

@@ -6,6 +6,7 @@ from typing import Any
 import attrs
 
 from dynamo.api.apply import AccessSurvey
+from dynamo.api.keys import KeyJson
 from dynamo.cli.apply.rules.declaration import ALL_BUCKETS, Grant
 from dynamo.cli.apply.rules.documents import normalize_policy
 from dynamo.features.access.rules.bucket_policy import parse_policy
@@ -30,7 +31,7 @@ class State:
     buckets: Mapping[str, Json]
     """The properties, settings and code of each existing bucket."""
 
-    keys: Mapping[str, Json]
+    keys: Mapping[str, KeyJson]
     deleted_buckets: Collection[str] = ()
     key_refusals: Mapping[str, str] = attrs.field(factory=dict)
     """The API's error code for each declared key that cannot have its declared secret."""
@@ -73,16 +74,16 @@ def has_public_policy(name: str, bucket: Json) -> bool:
         return False  # With a policy that it cannot read, a node admits no client.
 
 
-def read_key_policy(key: Json) -> Json | None:
-    if not (policy := key.get("policy")):
+def read_key_policy(key: KeyJson | None) -> Json | None:
+    if key is None or not (policy := key.policy):
         return None
-    is_composed = (
-        policy["minio_user"] or policy.get("session") or policy["documents"].keys() != {""}
-    )
-    return OPAQUE_POLICY if is_composed else normalize_policy(policy["documents"][""])
+    is_composed = policy.minio_user or policy.session or policy.documents.keys() != {""}
+    return OPAQUE_POLICY if is_composed else normalize_policy(policy.documents[""])
 
 
-def list_grants(key: Json) -> list[Grant]:
+def list_grants(key: KeyJson | None) -> list[Grant]:
     """Return the grants of a key in the API's form, including the ownership of a creator."""
-    rights = (*key.get("rights", ()), *key.get("in_all_buckets", ()))
-    return [Grant(r["right"], r.get("bucket", ALL_BUCKETS), r["prefix"] or "") for r in rights]
+    if key is None:
+        return []
+    grants = [Grant(r.right, r.bucket, r.prefix or "") for r in key.rights]
+    return grants + [Grant(r.right, ALL_BUCKETS, r.prefix or "") for r in key.in_all_buckets]

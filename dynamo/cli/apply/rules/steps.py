@@ -1,11 +1,12 @@
 """The requests of a plan, and their order."""
 
 from enum import IntEnum, auto
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from urllib import parse
 
 import attrs
 
+from dynamo.api.route import Route
 from dynamo.cli.apply.rules.declaration import Entry
 from dynamo.cli.apply.rules.state import Json
 
@@ -96,5 +97,9 @@ class Plan:
         return self.skipped_keys + self.differences
 
 
-def make_path(*segments: str) -> str:
-    return "/v1/" + "/".join(parse.quote(text, safe="").replace(".", "%2E") for text in segments)
+def locate(route: Route[..., Any], *variables: str) -> tuple[str, str]:
+    """Return the method and the path of a step. Its body is a part of the user's file."""
+    segments = (parse.quote(text, safe="").replace(".", "%2E") for text in variables)
+    return route.method, route.template.format_map(
+        dict(zip(route.variables, segments, strict=True))
+    )

@@ -53,13 +53,12 @@ def review_undeclared_policies(
     names = {grant.bucket for grant in key.grants}
     if ALL_BUCKETS in names:
         names = {*state.buckets, *state.other_settings, *declaration.buckets}
-    key_policy = None if "policy" in key.settings else state.keys.get(key.name, {}).get("policy")
+    existing = state.keys.get(key.name)
+    key_policy = existing.policy if existing and "policy" not in key.settings else None
     table = AccessTable()
     if key_policy:
-        documents = tuple(key_policy["documents"].items())
-        policy = KeyPolicy(
-            documents, key_policy.get("session") or "", key_policy["minio_user"] or ""
-        )
+        documents = tuple(key_policy.documents.items())
+        policy = KeyPolicy(documents, key_policy.session or "", key_policy.minio_user or "")
         table.keys[key.name] = StoredKey(key.name, b"", policy=policy)
     for name in sorted(names):
         if key_policy:

@@ -27,6 +27,7 @@ from dynamo.cli.backup.rules.visibility import OrderConflicts
 from dynamo.cli.support.threads import run_in_threads
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.features.backup.permissions.settings import acl_of, restrict_acl
+from dynamo.features.backup.rules import routes
 from dynamo.features.backup.rules.manifest import SavedBucket
 from dynamo.features.record_transfer.rules.histories import missing_versions
 from dynamo.features.record_transfer.rules.protocol import (
@@ -304,7 +305,7 @@ class BucketRestorer:
         size = sum(version.size - start for version, start in spans)
         is_long = any(record.size >= LONG_JOIN_BYTES for record in records)
         with self.client.waiting_for_join() if is_long else nullcontext(self.client) as client:
-            return list(client.send("files", request, list[RecordOutcome], read_contents, size))
+            return client.send(routes.restore_records(request), read_contents, size)
 
     def _send_segments(self, record: SavedRecord, version: SavedVersion) -> str:
         """Upload a large file's missing full-size segments, and return the upload id."""
@@ -315,7 +316,7 @@ class BucketRestorer:
         file_ref = self.target.name, self.target.id, record.key
         content_name = blake3(repr((record.version_id, version.content_id)).encode()).hexdigest(16)
         request = UploadWanted(*file_ref, content_name)
-        upload: SegmentUpload = self.client.send("uploads", request, SegmentUpload)
+        upload: SegmentUpload = self.client.send(routes.find_upload(request))
         stored_numbers = set(upload.numbers)
         offsets = _list_offsets(version)
         has_large_chunks = any(chunk.size > SMALL_CHUNK_BYTES for chunk in version.chunks)
@@ -328,7 +329,7 @@ class BucketRestorer:
                 self._read_range, version.chunks, offsets, stop - segment_bytes, stop
             )
             segment = SegmentToStore(*file_ref, upload.id, number, version.size, has_large_chunks)
-            self.client.send("segments", segment, None, contents, segment_bytes)
+            self.client.send(routes.store_segment(segment), contents, segment_bytes)
         return upload.id
 
     def _read_range(

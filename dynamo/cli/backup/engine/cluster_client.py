@@ -2,16 +2,14 @@
 
 from contextlib import closing
 
-import msgspec
-
+from dynamo import api
 from dynamo.api.model import LastBackup
 from dynamo.cli.record_client import (
-    BACKUP_PATH,
     JOIN_TIMEOUT_S,
     RecordClient,
 )
 from dynamo.cli.support.known_losses import fetch_known_losses
-from dynamo.features.backup.rules import protocol
+from dynamo.features.backup.rules import protocol, routes
 from dynamo.features.backup.rules.manifest import Catalog
 from dynamo.features.record_transfer.rules.protocol import Outcome
 
@@ -32,7 +30,9 @@ class BackupClient(RecordClient):
 
     def read_catalog(self, known_digests: frozenset[int] | None = None) -> Catalog:
         """Fetch the cluster's buckets, access keys and permissions. See `CatalogWanted`."""
-        catalog: Catalog = self.send("catalog", protocol.CatalogWanted(known_digests), Catalog)
+        catalog: Catalog = self.send(
+            routes.read_catalog_changes(protocol.CatalogWanted(known_digests))
+        )
         return catalog
 
     def fetch_known_losses(self) -> list[str]:
@@ -40,7 +40,7 @@ class BackupClient(RecordClient):
 
     def record_backup(self, backup: LastBackup) -> None:
         """Report a complete backup to the cluster. Raises `Failure`."""
-        self._client.request("POST", BACKUP_PATH + "last", body=msgspec.to_builtins(backup))
+        self._client.call(api.maintenance.record_backup(backup))
 
     def restore_entries(self, request: protocol.EntriesToRestore) -> list[Outcome]:
-        return list(self.send("entries", request, list[Outcome]))
+        return self.send(routes.restore_entries(request))

@@ -17,6 +17,7 @@ from dynamo.cli.backup.engine.revocations import save_segments
 from dynamo.cli.backup.rules.snapshots import DAY_MS, KEEP_MS, BackupState, BucketState
 from dynamo.cli.support.terminal import print_message
 from dynamo.client.failure import EXIT_DENIED, Failure
+from dynamo.features.backup.rules import routes
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
 from dynamo.features.backup.rules.protocol import ChangedFiles, ChangesWanted
 from dynamo.features.backup.rules.restoring import RESTORING
@@ -174,7 +175,7 @@ class BackupRun:
 
         def read_changes(position: str) -> ChangedFiles:
             request = ChangesWanted(bucket.name, bucket.id, position)
-            page: ChangedFiles = self.client.send("changes", request, ChangedFiles)
+            page: ChangedFiles = self.client.send(routes.list_changed_files(request))
             return page
 
         is_due = self.compares_all or self._snapshot.time_ms > base.compared_ms + COMPARE_MS

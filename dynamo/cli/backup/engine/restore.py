@@ -29,7 +29,7 @@ from dynamo.cli.support.terminal import ProgressBar, print_message
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.features.access.rules.policy_conditions import PolicyError
 from dynamo.features.backup.permissions.settings import with_settings
-from dynamo.features.backup.rules import protocol, restoring
+from dynamo.features.backup.rules import protocol, restoring, routes
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket
 from dynamo.features.lifecycle.rules import LIFECYCLE
 from dynamo.features.record_transfer.rules.protocol import OfBucket
@@ -229,7 +229,7 @@ class RestoreRun:
         desired = with_settings(desired, settings)
         if target is None and not options.is_dry_run:
             request = protocol.BucketToRestore(replace(desired, entries=()), replaces)
-            target = self.client.send("buckets", request, SavedBucket)
+            target = self.client.send(routes.begin_bucket(request))
         destination = target or replace(desired, id=b"dry run")
         self.access.restore_bucket(state.bucket, destination, settings, origin)
         is_new = target is None or bool(target.document(restoring.RESTORING))
@@ -318,7 +318,7 @@ class RestoreRun:
         request = protocol.BucketToFinish(target.name, target.id, {}, snapshot_ms)
         if not target.document(restoring.RESTORING):
             if snapshot_ms > target.restored_ms:
-                self.client.send("finish", request)
+                self.client.send(routes.finish_bucket(request))
             if self.options.is_active and (
                 missing_labels := [
                     _ACTIVE_LABELS[name]
@@ -335,7 +335,9 @@ class RestoreRun:
             name: text for name in restoring.ACTIVE_DOCUMENTS if (text := desired.document(name))
         }
         is_passive = self.options.is_passive
-        self.client.send("finish", request if is_passive else replace(request, documents=documents))
+        self.client.send(
+            routes.finish_bucket(request if is_passive else replace(request, documents=documents))
+        )
         if documents:
             features = render_names([_ACTIVE_LABELS[name] for name in documents])
             print_message(

@@ -32,7 +32,7 @@ from dynamo.cli.migrate.rules.plan import (
 from dynamo.cli.support.threads import run_in_threads
 from dynamo.client.failure import Failure
 from dynamo.errors import BadRequest
-from dynamo.features.migration.rules import protocol
+from dynamo.features.migration.rules import protocol, routes
 from dynamo.features.migration.rules.entries import SourceEntry
 from dynamo.features.migration.rules.state import has_date_moved
 from dynamo.features.record_transfer.rules.protocol import OfBucket
@@ -111,7 +111,7 @@ class BucketSync:
             takes_over,
             is_dry_run,
         )
-        self.begun = context.target.migrations.send("begin", request, protocol.BegunRun)
+        self.begun = context.target.migrations.send(routes.begin_migration_run(request))
         for loss in self.begun.losses:
             self.report.add_loss(loss)
         for warning in self.begun.warnings:
@@ -128,7 +128,7 @@ class BucketSync:
         """Accept the date from before the listing. A later one may be that of another bucket."""
         if self.created_ms and self.created_ms != self.recorded_ms:
             request = replace(self._request, new_created_ms=self.created_ms)
-            self.context.target.migrations.send("begin", request, protocol.BegunRun)
+            self.context.target.migrations.send(routes.begin_migration_run(request))
 
     def require_bucket(self, dates: Mapping[str, int]) -> None:
         """Raise if the source's bucket is gone. Only MinIO's date proves that it is a new one."""
@@ -324,7 +324,7 @@ class BucketSync:
         )
         target = self.context.target
         try:
-            target.migrations.send("finish", request)
+            target.migrations.send(routes.finish_migration(request))
         except Failure as failure:
             # The response to an earlier attempt may have been lost.
             bucket = failure.code == "migration_run_ended" and target.list_buckets().get(self.name)

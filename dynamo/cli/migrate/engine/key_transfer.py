@@ -24,6 +24,7 @@ from dynamo.cli.migrate.engine.report import Report
 from dynamo.cli.migrate.engine.store import SourceStore
 from dynamo.cli.migrate.engine.target import TargetClient
 from dynamo.features.access.rules.minio_rules import REFUSED_POLICY
+from dynamo.features.migration.rules import routes
 from dynamo.features.migration.rules.policies import list_reached_buckets
 from dynamo.features.migration.rules.protocol import KeyComparison, KeyToCompare, digest_secret
 from dynamo.text.phrases import format_names, iso_to_epoch_seconds
@@ -103,11 +104,11 @@ class KeyTransfer:
     def _warn_of_deleted_keys(self, source_ids: Collection[str]) -> None:
         """Name the imported keys that MinIO lacks. They may come from another MinIO."""
         for key in fetch_keys(self.target.node):
-            is_root = key["name"] == ROOT_KEY_NAME
-            if key["imported"] and not (key["disabled"] or is_root or key["id"] in source_ids):
+            is_root = key.name == ROOT_KEY_NAME
+            if key.imported and not (key.disabled or is_root or key.id in source_ids):
                 self.report.warn(
-                    f"{key['id']}: This imported key keeps its access here, but MinIO does not "
-                    f"have it. If it was deleted there, run `dynamo key rm {quote(key['id'])}`."
+                    f"{key.id}: This imported key keeps its access here, but MinIO does not "
+                    f"have it. If it was deleted there, run `dynamo key rm {quote(key.id)}`."
                 )
 
     def _list_keys(self, export: Mapping[str, Json]) -> list[tuple[ExportedKey, bool]]:
@@ -143,7 +144,7 @@ class KeyTransfer:
             bool(key.disabled),
             None if expires_s is None else int(expires_s),
         )
-        found = self.target.migrations.send("keys", request, KeyComparison)
+        found = self.target.migrations.send(routes.compare_migrated_key(request))
         if found.is_outdated:
             has_other_secret = "secret" in found.differences
             self.report.add_loss(_describe_outdated_key(key, has_other_secret=has_other_secret))

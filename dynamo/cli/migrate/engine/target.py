@@ -5,20 +5,20 @@ from collections.abc import Iterable, Iterator
 import msgspec
 from awscrt.checksums import crc32c
 
+from dynamo import api
 from dynamo.cli.record_client import JOIN_TIMEOUT_S, RecordClient
 from dynamo.cli.support.session import Session
 from dynamo.client.failure import EXIT_DENIED, Failure
+from dynamo.features.migration.rules import routes
 from dynamo.features.migration.rules.protocol import CRC_BYTES, TargetBucket
-
-_PATH = "/v1/migrations/"
 
 
 class TargetClient:
     def __init__(self, session: Session) -> None:
         self.node = session.client()
         self.backups = RecordClient(session)
-        self.migrations = RecordClient(session, path=_PATH)
-        self.joins = RecordClient(session, JOIN_TIMEOUT_S, path=_PATH)
+        self.migrations = RecordClient(session)
+        self.joins = RecordClient(session, JOIN_TIMEOUT_S)
         """For the request that joins the segments of a huge file."""
 
     def close(self) -> None:
@@ -27,10 +27,10 @@ class TargetClient:
 
     def is_open(self) -> bool:
         """Return True if the cluster serves clients without a key."""
-        return bool(self.node.request("GET", "/v1/access").json()["access"] == "open")
+        return bool(self.node.call(api.access.get_access()).value.access == "open")
 
     def list_buckets(self) -> dict[str, TargetBucket]:
-        response = self.node.request("GET", _PATH + "buckets")
+        response = self.node.call(routes.list_migrations())
         return {b.name: b for b in msgspec.msgpack.decode(response.body, type=list[TargetBucket])}
 
 

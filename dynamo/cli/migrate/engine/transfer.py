@@ -14,7 +14,7 @@ from dynamo.cli.migrate.engine.target import TargetClient, with_crc
 from dynamo.cli.migrate.rules.plan import Copy, Review
 from dynamo.cli.migrate.rules.verification import ContentMismatch, ContentVerifier, Verdict
 from dynamo.client.failure import Failure
-from dynamo.features.migration.rules import protocol
+from dynamo.features.migration.rules import protocol, routes
 from dynamo.features.migration.rules.entries import (
     ENCRYPTION_HEADER,
     Headers,
@@ -93,7 +93,7 @@ class VersionTransfer:
 
         def send(batch: list[ChangedVersion]) -> list[RecordOutcome]:
             request = protocol.VersionsToChange(self.run.bucket, self.run.run_id, batch)
-            return list(self.target.migrations.send("changes", request, list[RecordOutcome]))
+            return self.target.migrations.send(routes.change_migrated_versions(request))
 
         for change, reason in self._send_repeatedly(changes, send):
             if reason:
@@ -134,7 +134,7 @@ class VersionTransfer:
         client = self.target.migrations
         file_ref = self.run.bucket, self.run.run_id, entry.key
         request = protocol.UploadToBegin(*file_ref, ENCRYPTION_HEADER in headers)
-        upload_id = client.send("uploads", request, str)
+        upload_id = client.send(routes.begin_migration_upload(request))
         parts = tuple(Part(number, size) for number, size in enumerate(part_sizes, 1))
         segment_bytes = choose_segment_bytes(entry.size)
         sent_bytes = 0
@@ -147,7 +147,9 @@ class VersionTransfer:
             download = self._describe(copy, headers, verifier.conclude())
         except SourceError, ContentMismatch:
             self.progress.advance(size=-sent_bytes)
-            client.send("abort", protocol.UploadToRemove(*file_ref, upload_id))
+            client.send(
+                routes.abort_migration_upload(protocol.UploadToRemove(*file_ref, upload_id))
+            )
             raise
         return attrs.evolve(download, version=replace(download.version, upload_id=upload_id))
 
@@ -180,7 +182,9 @@ class VersionTransfer:
 
         try:
             self.target.migrations.send(
-                "segments", segment, None, lambda: with_crc(read_pieces()), size + CRC_BYTES
+                routes.store_migration_segment(segment),
+                lambda: with_crc(read_pieces()),
+                size + CRC_BYTES,
             )
         except SourceError, Failure:
             self.progress.advance(size=-read_bytes)
@@ -231,8 +235,8 @@ class VersionTransfer:
         body = pieces if len(downloads) == 1 else [b"".join(pieces)]
         is_long = versions[0].size >= LONG_JOIN_BYTES
         client = self.target.joins if is_long else self.target.migrations
-        return list(
-            client.send("files", request, list[RecordOutcome], lambda: body, sum(map(len, body)))
+        return client.send(
+            routes.store_migrated_versions(request), lambda: body, sum(map(len, body))
         )
 
     def _send_repeatedly[T](

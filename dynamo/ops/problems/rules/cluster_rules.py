@@ -8,6 +8,7 @@ from shlex import join, quote
 
 from msgspec.structs import replace
 
+from dynamo.api.problem_reports import OUTAGE_CODES, REDUNDANCY_CODES
 from dynamo.api.problems import Remedy
 from dynamo.api.redundancy import Partitions
 from dynamo.kernel.hosts import format_member, host_of, members_by_host
@@ -49,7 +50,6 @@ from dynamo.ops.problems.rules.speed_rules import (
 )
 from dynamo.ops.problems.rules.task_rules import task_problems
 from dynamo.text.phrases import format_count, format_names, format_seconds
-from dynamo.text.problem_reports import OUTAGE_CODES, REDUNDANCY_CODES
 
 LONG_OUTAGE_S = 3600.0
 """A member that is down for longer than this is unlikely to return on its own."""

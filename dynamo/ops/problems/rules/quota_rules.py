@@ -3,6 +3,7 @@
 These problems are notes, because one team's quota must not change an exit status or stop a rollout.
 """
 
+from dynamo.api.problem_reports import BUCKET_NEAR_QUOTA
 from dynamo.api.problems import Remedy
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.model.formats.versions import has_versions
@@ -10,7 +11,6 @@ from dynamo.ops.problems.rules.snapshot import Problem
 from dynamo.text.bucket_kinds import format_bucket_set
 from dynamo.text.commands import format_bucket_command
 from dynamo.text.phrases import format_count, format_size
-from dynamo.text.problem_reports import BUCKET_NEAR_QUOTA
 from dynamo.text.quotas import WARNING_PERCENT, percent_used
 
 

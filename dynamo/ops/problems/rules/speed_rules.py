@@ -11,12 +11,12 @@ from statistics import median
 import attrs
 from msgspec.structs import replace
 
+from dynamo.api.problem_reports import OUTAGE_CODES, REDUNDANCY_CODES
 from dynamo.api.problems import Remedy
 from dynamo.kernel.hosts import host_of, hosts_of
 from dynamo.kernel.wire.speed import OVERLOADS, SpeedReport
 from dynamo.ops.problems.rules.snapshot import HealthSnapshot, PeerSnapshot, Problem
 from dynamo.text.phrases import render_latency
-from dynamo.text.problem_reports import OUTAGE_CODES, REDUNDANCY_CODES
 
 SLOWNESS_CODES = ("processors_starved", "node_slow", "disk_slow")
 

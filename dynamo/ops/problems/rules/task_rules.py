@@ -2,11 +2,11 @@
 
 from collections.abc import Collection, Iterator
 
+from dynamo.api.problem_reports import OUTAGE_CODES
 from dynamo.api.problems import Remedy
 from dynamo.ops.problems.rules import speed_rules
 from dynamo.ops.problems.rules.snapshot import HealthSnapshot, Problem
 from dynamo.text.phrases import format_seconds
-from dynamo.text.problem_reports import OUTAGE_CODES
 
 STALLED_S = 300.0
 """How long a task must fail or hang without progress before that is a problem."""

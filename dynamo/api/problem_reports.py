@@ -5,11 +5,10 @@ they ask themselves.
 """
 
 from collections.abc import Container, Iterable, Mapping
-from typing import Any
 
-from dynamo.text.phrases import format_names, format_size
+import msgspec
 
-Json = Mapping[str, Any]
+from .problems import BaseProblemJson, Remedy, Severity
 
 HEALTH_UNKNOWN = "health_unknown"
 SEED_VETOED = "seed_vetoed"
@@ -39,14 +38,14 @@ MAINTENANCE_PREFIXES = ("rebuild_", "snapshot_")
 _SEVERITY_RANKS = {"bad": 0, "warn": 1}
 
 
-def rank_severity(problem: Json) -> int:
+def rank_severity(problem: BaseProblemJson) -> int:
     """Return a sort key that puts the worst problem first."""
     return _SEVERITY_RANKS.get(problem["severity"], 2)
 
 
-def merge_reports(
-    known_problems: Iterable[Json], reports: Mapping[str, Iterable[Json]], nodes: Container[str]
-) -> list[Json]:
+def merge_reports[P: BaseProblemJson](
+    known_problems: Iterable[P], reports: Mapping[str, Iterable[P]], nodes: Container[str]
+) -> list[P]:
     """Add each node's problems, except known ones and those about another of the `nodes`."""
     problems = list(known_problems)
     known_keys = set(map(_identify_problem, problems))
@@ -58,36 +57,22 @@ def merge_reports(
     return problems
 
 
-def _attribute_outage(problem: Json, node: str) -> Json:
+def _attribute_outage[P: BaseProblemJson](problem: P, node: str) -> P:
     """Name the node that has lost its quorum, because the others may still have one."""
     if problem["code"] != "quorum_lost":
         return problem
-    return {**problem, "says": f"{node} reports: {problem['says']}"}
+    return msgspec.structs.replace(problem, says=f"{node} reports: {problem.says}")
 
 
-def _identify_problem(problem: Json) -> object:
+def _identify_problem(problem: BaseProblemJson) -> object:
     """Return what two nodes' reports of the same problem share. Countdowns differ slightly."""
     is_shared = problem["code"].startswith(MAINTENANCE_PREFIXES)
     return (problem["code"], problem["about"]) if is_shared else problem["says"]
 
 
-def add_up_orphans(problems: list[Json]) -> list[Json]:
-    """Replace the members' shares of the orphaned fragments with their sum."""
-    shares = [problem for problem in problems if problem["code"] == "fragments_orphaned"]
-    if len(shares) < 2:
-        return problems
-    size = format_size(sum(share["size_bytes"] for share in shares))
-    nodes = format_names({share["about"] for share in shares})
-    message = (
-        f"{size} of fragments belong to files that no node has a record of (found by {nodes})."
-    )
-    total = {**shares[0], "about": "cluster", "says": message}
-    return [total if p is shares[0] else p for p in problems if p not in shares[1:]]
-
-
-def make_unknown_problem(node: str, state: str) -> Json:
+def make_unknown_problem(node: str, state: str) -> BaseProblemJson:
     """Return the problem of a node that is up, but whose report is missing."""
-    severity = "note"
+    severity: Severity = "note"
     if state == "pending":
         reason = "It has not been asked yet."
         remedy = "Check again in a few seconds."
@@ -95,11 +80,12 @@ def make_unknown_problem(node: str, state: str) -> Json:
         severity = "warn"
         reason = "It does not respond." if state == "silent" else "It could not be asked."
         remedy = f"If this persists, check that {node} is running, and read its log."
-    return {
-        "code": HEALTH_UNKNOWN,
-        "severity": severity,
-        "about": node,
-        "says": f"The health of {node} is unknown. {reason}",
-        "means": "Problems that only this node knows, such as a full disk, are not shown.",
-        "do": [{"text": remedy, "command": ""}],
-    }
+    return BaseProblemJson(
+        code=HEALTH_UNKNOWN,
+        severity=severity,
+        since="",
+        about=node,
+        says=f"The health of {node} is unknown. {reason}",
+        means="Problems that only this node knows, such as a full disk, are not shown.",
+        do=(Remedy(remedy),),
+    )
