@@ -161,7 +161,9 @@ def _format_excuses(
     needed: Counter[str], covered: Counter[str], writes: Counter[str]
 ) -> Iterable[str]:
     for reason, count in sorted(needed.items()):
-        yield f"excused, {reason}: {count}" + f" needed, {covered[reason]} covered" * bool(covered)
+        yield f"excused, {reason}: {count}" + (
+            f" needed, {covered[reason]} covered" if covered else ""
+        )
     for state in filter(writes.get, ("stored", "removed")):
         exempt = writes[f"exempt {state}"]
         yield f"{state} writes: {writes[state]}, exempt: {exempt} ({exempt / writes[state]:.1%})"
@@ -177,8 +179,10 @@ def _format_counts(tally: InvariantTally, flag: str) -> Iterable[str]:
 
 def _invariant_names(flag: str) -> tuple[str, ...]:
     if flag not in REPLICATION_FLAGS:
-        of_common_plan = ("I34", "I35") * (not flag)
-        return combined_run.INVARIANTS + ("I30",) * (flag == "--diagnosis") + of_common_plan
+        of_common_plan = ("I34", "I35") if not flag else ()
+        return (
+            combined_run.INVARIANTS + (("I30",) if flag == "--diagnosis" else ()) + of_common_plan
+        )
     return tuple(name for name, invariant in INVARIANTS.items() if not invariant.needs_combined_run)
 
 

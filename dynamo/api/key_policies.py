@@ -36,7 +36,7 @@ class AccessCheckJson(Body):
     key: str = ""
     """The object key, or the prefix of a listing."""
 
-    context: dict[str, str] = {}
+    context: dict[str, str] = msgspec.field(default_factory=dict)
     """Values of condition keys, such as `aws:SourceIp`."""
 
 

@@ -9,7 +9,7 @@ from .route import Body, route
 
 
 class SecretRotationJson(Body):
-    without: Annotated[list[str], Meta(max_length=100)] = []
+    without: Annotated[list[str], Meta(max_length=100)] = msgspec.field(default_factory=list)
     """Down nodes to exclude. They can rejoin only after you install the new secret on them."""
 
 

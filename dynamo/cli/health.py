@@ -207,14 +207,14 @@ def check_cluster(
         return WaitState(response, failure.message)
     if readiness.loss and not fragment_work:
         advice = "`dynamo doctor` says how to restore the files, or accept the loss."
-        raise Failure(f"{escape_control_chars(readiness.loss)} {advice}", EXIT_CRITICAL)
+        raise Failure(t"{readiness.loss} {advice}", EXIT_CRITICAL)
     if redundancy.settled:
         caveats = [*readiness.caveats, *redundancy.reasons]
         return WaitState(response, fragment_work, caveats, escape_control_chars(readiness.split))
     reasons = escape_control_chars(" ".join(redundancy.reasons))
     if redundancy.files_lost and not fragment_work:
         raise Failure(
-            f"{reasons} Lost files are not repaired automatically. See `dynamo doctor`.",
+            t"{reasons} Lost files are not repaired automatically. See `dynamo doctor`.",
             EXIT_CRITICAL,
         )
     return WaitState(

@@ -8,16 +8,22 @@ import ssl
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from http.client import HTTPException, HTTPSConnection
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
+
+lazy from cryptography import x509
+lazy from service_identity import CertificateError, VerificationError
+lazy from service_identity import cryptography as identity
 
 from dynamo import api
 from dynamo.cli.support.session import Session
 from dynamo.common.paths import exists
 from dynamo.runtime.systemd_service import add_service_variables
 from dynamo.text.phrases import escape_control_chars, render_duration, render_names, render_size
-
-if TYPE_CHECKING:
-    from dynamo.config import Config
+lazy from dynamo.cli.unseen_secrets import load_with_placeholders
+lazy from dynamo.config import Config, ConfigError, load
+lazy from dynamo.config.machine_check import check_usable, is_foreign_address
+lazy from dynamo.http.certificates import BadCertificate, read_cert_and_key
+lazy from dynamo.process.dry_run import DryRun
 
 CLOCK_SKEW_MAX_S = 2.0
 """The smallest clock skew that is reported. The Date header has one-second resolution."""
@@ -65,11 +71,6 @@ def check_clock_skew(node: str, ahead_s: float) -> CheckResult:
 
 def check_configuration(session: Session, path: str) -> HostReport:
     """Check a node's configuration file, and the ports, the disk and the seeds that it names."""
-    # Imported lazily to keep startup fast.
-    from dynamo.cli.unseen_secrets import load_with_placeholders
-    from dynamo.config import ConfigError, load
-    from dynamo.config.machine_check import check_usable
-
     environ = add_service_variables(path, os.environ)
     findings: list[CheckResult] = []
     try:
@@ -117,8 +118,6 @@ def _find_local_address(config: Config) -> str:
 
 def _check_advertised_addresses(config: Config) -> Iterator[CheckResult]:
     """Report advertised addresses that lead to this node only if they are forwarded."""
-    from dynamo.config.machine_check import is_foreign_address
-
     settings_by_host: dict[str, list[str]] = {}
     for key in ("api", "cluster", "s3"):
         if (address := getattr(config.advertise, key)) and is_foreign_address(address.host):
@@ -167,11 +166,9 @@ def _is_running_with_any_certificate(config: Config) -> bool:
 
 def _check_start(config: Config, is_running: bool) -> Iterator[CheckResult]:
     """Report what a start of the node would refuse, or warn of."""
-    from dynamo.process.dry_run import DryRun
-
     dry_run = DryRun(config, socket.gethostname(), is_running)
     dry_run.run()
-    verdict = f"{config.node.name} cannot start{' again' * is_running}."
+    verdict = f"{config.node.name} cannot start{' again' if is_running else ''}."
     for reason in dry_run.refusals:
         yield CheckResult("bad", escape_control_chars(f"{verdict} {reason}"))
     yield from (CheckResult("warn", escape_control_chars(text)) for text in dry_run.warnings)
@@ -189,12 +186,6 @@ def _check_certificate(config: Config, now: float) -> Iterator[CheckResult]:
     """Report what clients would reject in `tls.cert`, although the node starts with it."""
     if config.tls.cert is None or config.tls.key is None:
         return
-    from cryptography import x509
-    from service_identity import CertificateError, VerificationError
-    from service_identity import cryptography as identity
-
-    from dynamo.http.certificates import BadCertificate, read_cert_and_key
-
     try:
         chain = read_cert_and_key("tls", config.tls.cert, config.tls.key).certificate
     except BadCertificate:

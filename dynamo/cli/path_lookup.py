@@ -12,7 +12,6 @@ from dynamo.cli.support.session import warn
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import SIBLING_STATUSES, NodeClient
 from dynamo.client.paths import StoredPath
-from dynamo.text.phrases import escape_control_chars
 
 _EMPTY_ETAG = "af1349b9f5f9a1a6a0404dea36dcc9499bcb25c9adc112b7cc9a93cae41f3262"
 """The BLAKE3 digest of no bytes."""
@@ -147,7 +146,7 @@ def resolve_final_dot(client: NodeClient, path: StoredPath) -> StoredPath:
     if path.last_segment != ".":
         return path
     if Probe(inspect_file, client, path).result or has_folder(client, path):
-        warn(f"{path} is taken literally, since it exists. For its folder, leave out the dot.")
+        warn(t"{path} is taken literally, since it exists. For its folder, leave out the dot.")
         return path
     return FolderContents(path.bucket, path.key.removesuffix("."))
 
@@ -156,28 +155,28 @@ def resolve_target_dots(target: StoredPath) -> StoredPath:
     """Take `FOLDER/.` for the folder. Elsewhere, dots are part of the name, as in S3."""
     if target.last_segment == "..":
         raise Failure(
-            f"In {target}, the dots do not mean the parent folder. Write that folder's name, with "
-            "a final slash.",
+            t"In {target}, the dots do not mean the parent folder. Write that folder's name, with "
+            t"a final slash.",
             EXIT_USAGE,
         )
     if target.last_segment == ".":
         target = StoredPath(target.bucket, target.key.removesuffix("."))
     if {".", ".."}.intersection(target.key.split("/")):
-        warn(f"In {target}, the dots become a folder's name. Leave them out unless you mean that.")
+        warn(t"In {target}, the dots become a folder's name. Leave them out unless you mean that.")
     return target
 
 
 def warn_of_unchecked_folder(path: StoredPath) -> None:
     warn(
-        f"Your key may not list {path.as_folder()}, so this covers only the file {path}. "
-        "If there is such a folder, it is skipped."
+        t"Your key may not list {path.as_folder()}, so this covers only the file {path}. "
+        t"If there is such a folder, it is skipped."
     )
 
 
 def warn_of_unchecked_file(path: StoredPath) -> None:
     warn(
-        f"Your key may not look for a file {path}, so this covers only the folder. "
-        f"Write {path.as_folder()} if that is what you mean."
+        t"Your key may not look for a file {path}, so this covers only the folder. "
+        t"Write {path.as_folder()} if that is what you mean."
     )
 
 
@@ -185,4 +184,4 @@ def needs_recursive_error(path: StoredPath | str, verb: str) -> Failure:
     advice = f"Add -r to {verb} it recursively."
     if verb == "delete" and isinstance(path, StoredPath) and not path.key:
         advice += " `dynamo bucket rm` deletes the bucket itself."
-    return Failure(f"{escape_control_chars(str(path))} is a folder. {advice}", EXIT_USAGE)
+    return Failure(t"{str(path)} is a folder. {advice}", EXIT_USAGE)

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -22,9 +22,7 @@ from dynamo.features.record_transfer.rules.protocol import (
     frame,
 )
 from dynamo.features.record_transfer.rules.records import SavedRecord, StoredPiece
-
-if TYPE_CHECKING:
-    from dynamo.client.transport import StreamedResponse
+lazy from dynamo.client.transport import StreamedResponse
 
 RESPONSE_TIMEOUT_S = 60.0
 """Inactivity timeout. One request may wait for several quorums in sequence."""

@@ -10,6 +10,7 @@ from dynamo import __version__
 from dynamo.cli.summaries import SUMMARIES
 from dynamo.cli.support.command_aliases import resolve_synonym, unknown_command_message
 from dynamo.client.failure import Failure
+lazy from dynamo.cli.support.session import Session
 
 SECTIONS = {
     "Getting started": ("demo", "init", "login", "bucket", "connect"),
@@ -119,8 +120,6 @@ def root(ctx: click.Context, node: str | None) -> None:
     by --node, DYNAMO_NODE or `dynamo login`, or else to the local node. If that node is down, it
     fails over to another member.
     """
-    from dynamo.cli.support.session import Session  # Help and --version start without it.
-
     if os.environ.get("NO_COLOR"):
         ctx.color = False
     session = ctx.ensure_object(Session)

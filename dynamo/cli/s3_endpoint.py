@@ -10,12 +10,11 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-import click
-
 from dynamo import api
 from dynamo.api.cluster import ClusterJson
 from dynamo.cli.support.balancer_address import guess_balancer_s3_url
 from dynamo.cli.support.session import Session
+from dynamo.cli.support.terminal import print_message
 from dynamo.client.calls import NodeAnswer
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.node_client import NodeClient
@@ -54,7 +53,7 @@ def discover_endpoint(client: NodeClient) -> tuple[NodeAnswer, AdvertisedEndpoin
             raise
     if not access_info.s3:
         raise Failure(
-            f"{display_url(client.nodes.current_url)} does not serve S3. Name another with --node."
+            t"{display_url(client.nodes.current_url)} does not serve S3. Name another with --node."
         )
     return access, AdvertisedEndpoint(access_info.s3, (access_info.nodes or [""])[0])
 
@@ -89,19 +88,17 @@ def choose_url(session: Session, endpoint: AdvertisedEndpoint) -> str:
         node_name = _fetch_node_name(session, url)
         if node_name and (is_verified or node_name in node_names):
             if url != advertised_url:
-                click.echo(
-                    f"These settings use {url}, which works from this machine. For clients in the "
-                    f"nodes' own network, add --s3 {advertised_url}",
-                    err=True,
+                print_message(
+                    t"These settings use {url}, which works from this machine. For clients in the "
+                    t"nodes' own network, add --s3 {advertised_url}"
                 )
             return url
     problem = "is unreachable from here, or " + (
         "its certificate does not cover that address" if is_verified else "belongs to another store"
     )
-    click.echo(
-        f"{advertised_url} {problem}. If clients use another address, such as a published port or "
-        "a load balancer's, give it with --s3.",
-        err=True,
+    print_message(
+        t"{advertised_url} {problem:lines}. If clients use another address, such as a published port or "
+        t"a load balancer's, give it with --s3."
     )
     return advertised_url
 

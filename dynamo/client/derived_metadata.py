@@ -76,5 +76,5 @@ def _encode_digests(data: bytes) -> list[str]:
     return [
         encoded_digest
         for digest in (*digests, blake3(data).digest())
-        for encoded_digest in (digest.hex(), b64encode(digest).decode().rstrip("=").lower())
+        for encoded_digest in (digest.hex(), b64encode(digest, padded=False).decode().lower())
     ]

@@ -2,7 +2,6 @@
 
 import re
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING
 
 from blake3 import blake3
 
@@ -13,9 +12,7 @@ from .failure import Failure
 from .node_client import BLOCK_BYTES, SIBLING_STATUSES, NodeClient, read_all
 from .paths import Quorum, StoredPath, list_siblings, read_file
 from .request_headers import format_range
-
-if TYPE_CHECKING:
-    from .transport import StreamedResponse
+lazy from .transport import StreamedResponse
 
 RESUMES_MAX = 100
 """The maximum number of times that a download is resumed."""

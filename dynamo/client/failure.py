@@ -1,7 +1,10 @@
 """The errors of the client and the command line, each with its exit status."""
 
 import sys
+from string.templatelib import Template
 from typing import IO
+
+from ..text.phrases import render_template
 
 EXIT_FAILURE = 1
 EXIT_USAGE = 2
@@ -28,7 +31,7 @@ class Failure(Exception):
 
     def __init__(
         self,
-        message: str,
+        message: str | Template,
         exit_code: int = EXIT_FAILURE,
         code: str = "",
         *,
@@ -40,8 +43,8 @@ class Failure(Exception):
         """`code` and `subject` are those of the API, and `document` the raw response to print.
         `ends_all` aborts a multi-file operation. `is_outcome_unknown` means that a change may have
         taken effect despite the error."""
-        super().__init__(message)
-        self.message = message
+        self.message = render_template(message)
+        super().__init__(self.message)
         self.exit_code = exit_code
         self.code = code
         self.subject = subject
@@ -59,9 +62,9 @@ class Failure(Exception):
         """True if the node knows the client, and only this request lacks a permission."""
         return self.code == "access_denied"
 
-    def add_advice(self, advice: str) -> None:
+    def add_advice(self, advice: str | Template) -> None:
         """Append a sentence to the message."""
-        self.message += f" {advice}"
+        self.message += f" {render_template(advice)}"
 
     def format_message(self) -> str:
         return self.message

@@ -35,8 +35,8 @@ class UploadTarget(NamedTuple):
     """A file to write, with the headers and the query that a single PUT would have."""
 
     path: StoredPath
-    headers: Mapping[str, str] = {}
-    query: LimitedPutQuery = {}
+    headers: Mapping[str, str] = frozendict()
+    query: LimitedPutQuery = LimitedPutQuery()
 
     @property
     def put(self) -> Call[StoredFileJson]:

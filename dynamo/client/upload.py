@@ -14,6 +14,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from threading import Lock
 from typing import Any
+lazy import fcntl
+lazy import tempfile
 
 from blake3 import blake3
 
@@ -296,9 +298,6 @@ def verify_etag(stored_etag: str, digest: str) -> None:
 
 def _claim_upload(scope: ExitStack, target: UploadTarget, key: str) -> bool:
     """Return False if another process has this upload, whose parts a resumption would replace."""
-    import fcntl  # Only the command resumes, and the library also runs without this module.
-    import tempfile
-
     name = blake3(json.dumps([key, target.path]).encode()).hexdigest(16)
     with suppress(OSError):  # Without a lock, resuming is the likelier need.
         path = os.path.join(tempfile.gettempdir(), f"dynamo-upload-{name}.lock")

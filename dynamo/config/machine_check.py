@@ -26,7 +26,7 @@ _BIND_PROBLEMS = {
 }
 
 
-def check_usable(config: Config, source: str, environ: Mapping[str, str] = {}) -> Config:
+def check_usable(config: Config, source: str, environ: Mapping[str, str] = frozendict()) -> Config:
     """Return the configuration with IP addresses in place of host names in `listen`.
 
     Raise `ConfigError` if this machine cannot listen on one of them. Its text names the file

@@ -14,6 +14,7 @@ from dynamo.text.decoding import has_unexpanded_variable
 from dynamo.text.pem import read_certificates
 from dynamo.text.urls import parse_url
 from dynamo.text.values import MalformedQuantity, coerce_strings, describe_type
+lazy from dynamo.http.certificates import read_authorities
 
 SECTION = "events.webhooks"
 NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")
@@ -95,9 +96,6 @@ def _read_value(key: str, value: object, base: Path) -> object:
         parse_url(value)
         return value
     if key == "ca":
-        # Imported lazily: the CLI also reads configurations, and TLS modules load slowly.
-        from dynamo.http.certificates import read_authorities
-
         text = read_certificates((base / value).read_bytes())
         read_authorities(text)
         return text

@@ -53,7 +53,7 @@ _SHARED_SECTIONS = ("cluster.", "bootstrap.", "events.")
 
 
 def load(
-    path: str | os.PathLike[str], *, host_name: str, environ: Mapping[str, str] = {}
+    path: str | os.PathLike[str], *, host_name: str, environ: Mapping[str, str] = frozendict()
 ) -> Config:
     """Load the configuration file at `path`, or raise `ConfigError`.
 

@@ -210,8 +210,10 @@ class Demo:
         async def attempt() -> str:
             nonlocal response
             response = await self._client.request(method, node.url + path, body)
-            return f"{node.name} cannot answer {method} {path} yet: {response}" * (
-                response.status == 503
+            return (
+                f"{node.name} cannot answer {method} {path} yet: {response}"
+                if response.status == 503
+                else ""
             )
 
         await self._wait_until(attempt)

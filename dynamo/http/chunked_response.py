@@ -42,10 +42,16 @@ class ChunkedResponse:
         is_first = not request.startedWriting
         if is_first:
             request.channel.persistent &= is_framed
-            request.begin(200, self.headers + [(b"Transfer-Encoding", b"chunked")] * is_framed)
+            request.begin(
+                200, self.headers + ([(b"Transfer-Encoding", b"chunked")] if is_framed else [])
+            )
         data = bytes(self._unsent)
         self._unsent = bytearray()
         # The line break that ends a chunk goes out with the next one, so that only data is counted.
-        framing = b"\r\n" * (not is_first) + b"%x\r\n" % len(data) + b"\r\n" * (not data)
+        framing = (
+            (b"\r\n" if not is_first else b"")
+            + b"%x\r\n" % len(data)
+            + (b"\r\n" if not data else b"")
+        )
         if request.method != b"HEAD":
             await request.send(data, framing if is_framed else b"")

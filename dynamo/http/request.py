@@ -13,7 +13,6 @@ aborted so that the client detects truncation. A client disconnect cancels the h
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
-from types import MappingProxyType
 from typing import Any, Literal
 
 import msgspec
@@ -179,7 +178,7 @@ class Request(WebRequest):
     route: str = ""
     """The rule that matched the path, such as `/v1/buckets/<bucket>`, for metrics."""
 
-    path_variables: Mapping[str, str] = MappingProxyType({})
+    path_variables: Mapping[str, str] = frozendict()
     """The route's variables, still percent-encoded."""
 
     description: RouteDescription = UNDESCRIBED

@@ -81,7 +81,7 @@ def sole_replicas_lost(node: str, buckets: Sequence[str], *, is_removed: bool) -
     """Build the warning that a member's disk is gone. `buckets` have one replica."""
     node = host_of(node)
     event = "A disk of {} was removed while down" if is_removed else "{} has a new, empty disk"
-    others = f" and {len(buckets) - BUCKETS_MAX} others" * (len(buckets) > BUCKETS_MAX)
+    others = f" and {len(buckets) - BUCKETS_MAX} others" if len(buckets) > BUCKETS_MAX else ""
     message = (
         f"{event.format(node)}. Any files that the old disk had in these buckets had no other "
         f"replica, and are no longer listed: {', '.join(buckets[:BUCKETS_MAX])}{others}. Keep "

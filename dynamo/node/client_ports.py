@@ -30,6 +30,7 @@ from dynamo.http.site import Site
 from dynamo.http.tls import TlsAcceptor
 from dynamo.kernel.assembly.environment import Environment
 from dynamo.kernel.assembly.kernel import Kernel
+lazy from dynamo.features.s3.access.cors import S3RefusalCors
 
 
 def build_client_ports(
@@ -91,8 +92,6 @@ def _describe_with_advice(
 
 
 def _build_s3_site(kernel: Kernel, access: AccessControl, s3: ApiRoutes, guard: Guard) -> Site:
-    from dynamo.features.s3.access.cors import S3RefusalCors  # Slow to import.
-
     site = kernel.limits.build_client_site([s3], guard, None, describe_error)
     host_names = site_hosts(kernel).names
     site.refusal_cors = S3RefusalCors(kernel.storage.buckets, host_names)

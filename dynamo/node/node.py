@@ -23,6 +23,7 @@ from dynamo.node.ops import NodeMonitoring
 from dynamo.ops.startup_log import log_endpoints, log_startup, warn_of_suspicious_values
 from dynamo.rest.apps import rest_apps
 from dynamo.rest.openapi.api import OpenApiRoutes
+lazy from dynamo.node.s3_port import build_s3
 
 AUDIT_FLUSH_S = 2.0
 """The timeout for flushing the audit log at shutdown."""
@@ -98,8 +99,6 @@ class Node(Service):
         )
         s3 = None
         if self.config.listen.s3 is not None:
-            from dynamo.node.s3_port import build_s3  # Slow to import.
-
             s3 = build_s3(kernel, features, self._ops.readiness)
         self.client_ports = build_client_ports(
             kernel,

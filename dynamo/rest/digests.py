@@ -58,7 +58,7 @@ class DigestVerifyingBody:
         self,
         source: ByteSource,
         claims: Sequence[DigestClaim],
-        checksums: Mapping[str, Checksum] = {},
+        checksums: Mapping[str, Checksum] = frozendict(),
         in_thread: Executor | None = None,
     ) -> None:
         """`checksums` supplies hash objects by algorithm; other claims use `hashlib`. `in_thread`

@@ -98,7 +98,8 @@ def _find_protected_folder(settings: UnitSettings, path: str) -> str:
     )
     protected_folders: list[str] = []
     if protect_system == "strict" or dynamic_user in _TRUE:
-        protected_folders += ["/"] * (not is_below(path, ("/dev", "/tmp", "/var/tmp")))
+        if not is_below(path, ("/dev", "/tmp", "/var/tmp")):
+            protected_folders.append("/")
     elif protect_system == "full":
         protected_folders += SYSTEM_FOLDERS
     if protect_home == "read-only" or dynamic_user in _TRUE:

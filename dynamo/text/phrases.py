@@ -6,6 +6,7 @@ output, which may include untrusted names.
 
 from collections.abc import Collection, Iterable, Sequence
 from datetime import datetime
+from string.templatelib import Interpolation, Template, convert
 
 NAMES_MAX = 5
 """The maximum number of names listed in a message."""
@@ -148,3 +149,20 @@ def escape_control_chars(text: str) -> str:
     return "".join(
         char if char.isprintable() else char.encode("unicode_escape").decode() for char in text
     )
+
+
+def render_template(text: str | Template) -> str:
+    """Render a template for a terminal, with its values escaped. A plain string stays as it is.
+
+    A value that is itself a message keeps its line breaks with `{message:lines}`.
+    """
+    if isinstance(text, str):
+        return text
+    return "".join(part if isinstance(part, str) else _render_value(part) for part in text)
+
+
+def _render_value(part: Interpolation[object]) -> str:
+    value = convert(part.value, part.conversion)
+    if part.format_spec == "lines":
+        return "\n".join(map(escape_control_chars, str(value).split("\n")))
+    return escape_control_chars(format(value, part.format_spec))

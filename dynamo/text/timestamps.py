@@ -135,7 +135,7 @@ def _read_calendar(text: str, now: float, is_local: bool) -> tuple[int, int]:
     hour, minute, second, fraction, meridiem = clock.groups("") if clock else ("0", "0", "", "", "")
     if meridiem and not 1 <= int(hour) <= 12:
         raise NoQuantity(_REFUSAL)
-    hours = int(hour) % 12 + 12 * (meridiem == "p") if meridiem else int(hour)
+    hours = int(hour) % 12 + (12 if meridiem == "p" else 0) if meridiem else int(hour)
     offset = (f"{zone[1].zfill(3)}:{zone[2] or '00'}" if zone[1] else "Z") if zone else ""
     try:
         day = _read_day(text[: clock.start()] or "today" if clock else text, today)

@@ -72,7 +72,7 @@ class FileClient:
         is_expiring = "lifecycle" in self._features and rng.random() < 0.2
         number = len(self._ledger.files)
         is_transient = is_expiring and number % 2 == 0
-        prefix = TRANSIENT_PREFIX if is_transient else EXPIRING_PREFIX * is_expiring
+        prefix = TRANSIENT_PREFIX if is_transient else (EXPIRING_PREFIX if is_expiring else "")
         file = self._ledger.add_file(bucket, prefix)
         file.has_marker = is_expiring
         write = self.add_write(file)
@@ -135,7 +135,7 @@ class FileClient:
             if write.state == "stored" and not write.version_id:
                 write.loss_excuse = Excuse.DELETED_ON_ADVICE
         context = (await self._request(host, "HEAD", file)).context
-        query = "versionId=null" * file.bucket.is_versioned
+        query = "versionId=null" if file.bucket.is_versioned else ""
         response = await self._request(host, "DELETE", file, query, _with_context(context))
         return response.status == 204
 

@@ -161,7 +161,9 @@ class OperatedCluster:
     async def call(self, host: str, method: str, path: str, body: object = None) -> Response:
         """Send bytes or JSON, once more for each stale keep-alive connection."""
         content = (
-            body if isinstance(body, bytes) else msgspec.json.encode(body) * (body is not None)
+            body
+            if isinstance(body, bytes)
+            else (b"" if body is None else msgspec.json.encode(body))
         )
         request = request_bytes(method.encode(), path.encode(), [], content)
         is_repeated = False

@@ -55,9 +55,11 @@ class EpisodeBuilder:
         for host in rng.sample(self.hosts[:-1], 3):
             # No node would know of the files that an empty disk had alone.
             kinds = (
-                ["kill"] * 3 + ["partition", "join"] + ["empty_disk"] * (not has_single_replicas)
+                ["kill"] * 3
+                + ["partition", "join"]
+                + (["empty_disk"] if not has_single_replicas else [])
             )
-            kind = rng.choice(kinds + ["disk_down"] * 3 * (host in self.multi_disk_hosts))
+            kind = rng.choice(kinds + ["disk_down"] * (3 if host in self.multi_disk_hosts else 0))
             target = f"n{len(self.hosts) + 1}" if kind == "join" else host
             self._add(kind, [target], UNTIL_FIXED, rng.uniform(0.5, 1))
             self.now += SETTLE_S
@@ -324,7 +326,7 @@ class EpisodeBuilder:
             host = rng.choice(self.hosts)
             disk_selector = rng.random()
         kinds = ["read_errors", "pause_tasks"] * 3 + ["corrupt", "host_down", "empty_disk", "fill"]
-        kind = rng.choice(kinds + ["disk_down"] * (host in self.multi_disk_hosts))
+        kind = rng.choice(kinds + (["disk_down"] if host in self.multi_disk_hosts else []))
         seconds = rng.choice((UNTIL_FIXED, rng.uniform(1, FAULT_MAX_S)))
         if kind == "pause_tasks":
             self._add(kind, rng.choice(([host], self.hosts, self.hosts)), UNTIL_FIXED)
@@ -342,12 +344,12 @@ class EpisodeBuilder:
         host_count = len(self.hosts)
         kinds = (
             ["join"]
-            + ["set_code"] * (host_count >= 3 and "codes" in self.features)
-            + ["leave", "remove", "remove"] * (host_count > 3)
+            + (["set_code"] if host_count >= 3 and "codes" in self.features else [])
+            + (["leave", "remove", "remove"] if host_count > 3 else [])
         )
         if host in self.multi_disk_hosts:
             kinds += ["disk_add"] + ["disk_remove", "disk_replace", "disk_replace"] * 3
-        kind = rng.choice(kinds + ["leave"] * (host_count >= 3))
+        kind = rng.choice(kinds + (["leave"] if host_count >= 3 else []))
         takes_disk = kind in ("disk_remove", "disk_replace")
         if kind == "remove":
             self._take_host_down(host)

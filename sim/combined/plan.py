@@ -127,7 +127,7 @@ def _draw_features(rng: Random) -> tuple[str, ...]:
             if name not in INDEPENDENT_OPTIONS and rng.random() < odds
         ]
         if len(INCIDENTS.keys() & features) >= 2:
-            return tuple(dict.fromkeys(features + ["codes"] * ("hasty_leave" in features)))
+            return tuple(dict.fromkeys(features + (["codes"] if "hasty_leave" in features else [])))
 
 
 def _draw_independent(seed: int) -> tuple[str, ...]:

@@ -270,4 +270,4 @@ class CombinedRun:
             machine = self._rng.choice(machines)
             response = self._world.schedule.wait(self._client.read(machine, write, "r=1"))
             is_back = write in list_served(write.file, response)
-            checks.record_check("I3", f"{machine} serves the purged {write}." * is_back)
+            checks.record_check("I3", f"{machine} serves the purged {write}." if is_back else "")

@@ -214,7 +214,7 @@ class DriveInspector:
         content = self.contents_by_write.get(number, ())
         descriptions = []
         for drive in drives:
-            parts = ["the record"] * (number in drive.writes)
+            parts = ["the record"] if number in drive.writes else []
             parts += [
                 f"fragment {fragment.index} of k={fragment.k}"
                 for fragment in drive.fragments.get(content, ())

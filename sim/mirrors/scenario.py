@@ -73,8 +73,8 @@ class MirrorScenario:
         size = rng.choice((1, 1, 1, 3))
         mode = rng.choice(("offers", "labels") * 2 + ("both ways",))
         # S3 shows only one sibling, and rolling back several nodes may create more.
-        bucket_types = ("plain", "plain", "versions") + ("siblings",) * (
-            size == 1 and mode != "both ways"
+        bucket_types = ("plain", "plain", "versions") + (
+            ("siblings",) if size == 1 and mode != "both ways" else ()
         )
         self.setup = setup or MirrorScenarioConfig(size, mode, rng.choice(bucket_types))
         self.world = TwoClusterWorld(seed, self.setup.size)

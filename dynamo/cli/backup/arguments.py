@@ -25,9 +25,9 @@ def _read_folder(context: click.Context, parameter: click.Parameter, text: str) 
     """Refuse a URL. As a path, it would name a folder such as `s3:`."""
     if url := re.match("([A-Za-z][A-Za-z0-9+.-]*)://", text):
         raise Failure(
-            f"A backup needs a directory, and {url[1]}:// addresses are not supported. To copy a "
-            "bucket to S3, use `dynamo mirror`. To keep a backup there, copy its directory with a "
-            "tool such as rclone.",
+            t"A backup needs a directory, and {url[1]}:// addresses are not supported. To copy a "
+            t"bucket to S3, use `dynamo mirror`. To keep a backup there, copy its directory with a "
+            t"tool such as rclone.",
             EXIT_USAGE,
         )
     return Path(text)
@@ -48,15 +48,15 @@ def read_passphrase(is_new: bool) -> str:
     )
     if _is_weak(passphrase):
         warn(
-            f"This passphrase is weak. {_PASSPHRASE_ADVICE} To change it, start a backup in a new "
-            "directory."
+            t"This passphrase is weak. {_PASSPHRASE_ADVICE} To change it, start a backup in a new "
+            t"directory."
         )
     return passphrase
 
 
 def _prompt_passphrase(is_new: bool) -> str:
     if not sys.stdin.isatty():
-        raise Failure(f"A backup needs a passphrase. Set {PASSPHRASE_VARIABLE}.", EXIT_USAGE)
+        raise Failure(t"A backup needs a passphrase. Set {PASSPHRASE_VARIABLE}.", EXIT_USAGE)
     prompt = "Passphrase for the new backup" if is_new else "Passphrase"
     try:
         passphrase: str = click.prompt(
@@ -66,8 +66,8 @@ def _prompt_passphrase(is_new: bool) -> str:
         raise Failure(NOT_UTF8_MESSAGE, EXIT_USAGE) from None
     if is_new and _is_weak(passphrase):
         raise Failure(
-            "This passphrase is too weak. It protects all files and access keys, and cannot be "
-            f"changed. {_PASSPHRASE_ADVICE}",
+            t"This passphrase is too weak. It protects all files and access keys, and cannot be "
+            t"changed. {_PASSPHRASE_ADVICE}",
             EXIT_USAGE,
         )
     return passphrase
@@ -83,12 +83,12 @@ def require_snapshots(repo: BackupRepository) -> list[int]:
     if missing_times := repo.list_missing_snapshots():
         if not snapshot_times:
             raise Failure(
-                f"{describe_missing_snapshots(repo, missing_times)} None is left.", EXIT_NOT_FOUND
+                t"{describe_missing_snapshots(repo, missing_times)} None is left.", EXIT_NOT_FOUND
             )
         warn(describe_missing_snapshots(repo, missing_times))
     if snapshot_times:
         return snapshot_times
     raise Failure(
-        f"{repo.path} has no snapshot, because no `dynamo backup make` has finished.",
+        t"{repo.path} has no snapshot, because no `dynamo backup make` has finished.",
         EXIT_NOT_FOUND,
     )

@@ -155,9 +155,9 @@ def _print_summary(
         click.echo(json.dumps(report))
     if job.unreadable_summary:
         raise Failure(
-            f"The backup is not complete: {job.unreadable_summary} could not be read. Their "
-            "earlier copies and everything else are saved, and no snapshot was pruned. Check "
-            "`dynamo status`, and run the command again."
+            t"The backup is not complete: {job.unreadable_summary} could not be read. Their "
+            t"earlier copies and everything else are saved, and no snapshot was pruned. Check "
+            t"`dynamo status`, and run the command again."
         )
     retention_phrase = f"for {format_seconds(snapshot.keep_ms / 1000)}"
     if job.prune_failure:
@@ -308,7 +308,7 @@ class _BackupJob:
         try:
             if self.retention.ambiguity:
                 raise Failure(
-                    f"Nothing was pruned, because {self.retention.ambiguity}.", EXIT_USAGE
+                    t"Nothing was pruned, because {self.retention.ambiguity}.", EXIT_USAGE
                 )
             if is_shorter or self.pruner.is_due(updated_snapshot.keep_ms):
                 self.pruner.prune(updated_snapshot.keep_ms, snapshot.keep_ms, self._approve_prune)
@@ -331,9 +331,9 @@ class _BackupJob:
         if self.is_confirmed or (is_interactive and click.confirm("Prune?", err=True)):
             return True
         raise Failure(
-            "Nothing was pruned, because that needs confirmation. Review the snapshots with "
-            f"`dynamo backup ls {shlex.quote(str(self.repo.path))}`. Then repeat this command "
-            "once with --yes to delete them, or with a longer --keep to retain them.",
+            t"Nothing was pruned, because that needs confirmation. Review the snapshots with "
+            t"`dynamo backup ls {shlex.quote(str(self.repo.path))}`. Then repeat this command "
+            t"once with --yes to delete them, or with a longer --keep to retain them.",
             EXIT_USAGE,
         )
 

@@ -134,8 +134,8 @@ def _require_mode(run: RestoreRun) -> None:
     else:
         return
     if not options.is_dry_run:
-        raise Failure(f"{problem} Nothing was changed.", EXIT_USAGE)
-    warn(f"Without --dry-run, this restore is refused. {problem}")
+        raise Failure(t"{problem:lines} Nothing was changed.", EXIT_USAGE)
+    warn(t"Without --dry-run, this restore is refused. {problem:lines}")
 
 
 def _confirm_risks(run: RestoreRun, empty_buckets: list[str], yes: bool) -> None:
@@ -145,15 +145,15 @@ def _confirm_risks(run: RestoreRun, empty_buckets: list[str], yes: bool) -> None
         if run.options.is_dry_run:
             warn(warning)
         else:
-            confirm(f"{warning} Continue?", yes)
+            confirm(t"{warning:lines} Continue?", yes)
 
     snapshots = run.snapshots
     access = run.access
     if snapshots.damaged_times:
         warn(
-            "Revocations that only a damaged snapshot records are not applied. Check `dynamo "
-            "key ls` afterwards. Damaged: "
-            f"{render_names(list(map(snapshots.format_time, snapshots.damaged_times)))}."
+            t"Revocations that only a damaged snapshot records are not applied. Check `dynamo "
+            t"key ls` afterwards. Damaged: "
+            t"{render_names(list(map(snapshots.format_time, snapshots.damaged_times)))}."
         )
     if (newer_ms := access.find_newer_snapshot_time()) is not None:
         confirm_risk(
@@ -169,9 +169,9 @@ def _confirm_risks(run: RestoreRun, empty_buckets: list[str], yes: bool) -> None
         )
     if run.list_new_buckets() and (other_keys := access.list_keys_not_in_snapshot()):
         warn(
-            "These keys are not from the snapshot, but their policies or cluster-wide "
-            "permissions also apply to the restored buckets: "
-            f"{render_names(other_keys, len(other_keys))}."
+            t"These keys are not from the snapshot, but their policies or cluster-wide "
+            t"permissions also apply to the restored buckets: "
+            t"{render_names(other_keys, len(other_keys))}."
         )
     if colliding_keys := run.list_id_collisions():
         confirm_risk(
@@ -193,7 +193,7 @@ def _confirm_risks(run: RestoreRun, empty_buckets: list[str], yes: bool) -> None
 
 def _warn_of_exclusions(snapshots: SnapshotBrowser, now: float) -> None:
     for name, advice in _suggest_copies(snapshots.repo, snapshots.selected, now).items():
-        warn(f"The bucket {name} was excluded from this snapshot, and is not restored. {advice}")
+        warn(t"The bucket {name} was excluded from this snapshot, and is not restored. {advice}")
 
 
 def _suggest_copies(repo: BackupRepository, snapshot: BackupState, now: float) -> dict[str, str]:
@@ -239,8 +239,8 @@ def _suggest_snapshots(
         if snapshot_ms is not None:
             is_elsewhere = True
             warn(
-                f"{message} To restore that one, use --as-of "
-                f"'{snapshots.format_time(snapshot_ms)}'."
+                t"{message:lines} To restore that one, use --as-of "
+                t"'{snapshots.format_time(snapshot_ms)}'."
             )
     if has_files:
         return ""
@@ -256,7 +256,9 @@ def _print_summary(counts: Counter[str], options: RestoreOptions) -> None:
     counts["restored"] += counts["overwritten"]
     nouns = {"restored": "file", "keys": "access key", "issuers": "issuer", "rules": "trust rule"}
     summary = format_counts(counts, **nouns) or "no file"
-    present_note = f" Already present: {format_counts(counts, same='file')}." * bool(counts["same"])
+    present_note = (
+        f" Already present: {format_counts(counts, same='file')}." if counts["same"] else ""
+    )
     print_message(
         f"{'Would restore' if options.is_dry_run else 'Restored'} {summary}.{present_note}"
     )
@@ -304,16 +306,16 @@ def _list_candidates(repo: BackupRepository, as_of: str | None, now: float) -> l
         try:
             last_ms = read_timestamp_range(as_of, now, is_local=True)[1]
         except (ValueError, OverflowError) as error:
-            raise Failure(f"--as-of {as_of[:60]!r} {error}.", EXIT_USAGE) from None
+            raise Failure(t"--as-of {as_of[:60]!r} {error:lines}.", EXIT_USAGE) from None
         try:
             refuse_ambiguous_minutes(as_of)
         except ValueError as error:
-            warn(f"--as-of {as_of!r} is read as minutes, but {error}.")
+            warn(t"--as-of {as_of!r} is read as minutes, but {error:lines}.")
         warn_of_ambiguous_point(as_of)
         last_ms = max([last_ms, *_find_future_snapshots(repo, times, last_ms, now)])
         if last_ms < times[0]:
             raise Failure(
-                f"The oldest snapshot is from {format_snapshot_time(times[0], now)}.",
+                t"The oldest snapshot is from {format_snapshot_time(times[0], now)}.",
                 EXIT_NOT_FOUND,
             )
         times = [time_ms for time_ms in times if time_ms <= last_ms]
@@ -337,7 +339,7 @@ def _choose_snapshot(
         if bucket in snapshot.excluded and not reason:
             advice = _suggest_copies(repo, snapshot, now)[bucket]
             raise Failure(
-                f"The bucket {bucket!r} was excluded from the snapshot of {newest_name}. {advice}",
+                t"The bucket {bucket!r} was excluded from the snapshot of {newest_name}. {advice}",
                 EXIT_NOT_FOUND,
             )
         if bucket and all(state.bucket.name != bucket for state in snapshot.buckets):
@@ -347,7 +349,7 @@ def _choose_snapshot(
                 "To restore the last suitable one, add --as-of "
                 f"'{format_snapshot_time(time_ms, now)}'."
             )
-            raise Failure(f"{reason} {advice}", EXIT_NOT_FOUND)
+            raise Failure(t"{reason} {advice}", EXIT_NOT_FOUND)
         else:
             buckets = format_count(len(snapshot.buckets), "bucket")
             print_message(
@@ -355,4 +357,4 @@ def _choose_snapshot(
                 f"with {buckets}.{describe_exclusions(snapshot)}"
             )
             return snapshot
-    raise Failure(f"{reason} No earlier one is suitable.", EXIT_NOT_FOUND)
+    raise Failure(t"{reason} No earlier one is suitable.", EXIT_NOT_FOUND)

@@ -13,7 +13,9 @@ def describe_last_backup(backup: BackupAgeJson | None) -> str:
         return "Last backup: none recorded."
     if backup.age_s < -CLOCK_SKEW_S:
         return f"Last backup: dated {backup.time}, which is in the future. Check the clocks."
-    prune_note = " That run could not prune: see `dynamo backup prune`." * backup.pruning_blocked
+    prune_note = (
+        " That run could not prune: see `dynamo backup prune`." if backup.pruning_blocked else ""
+    )
     exclusion_note = ""
     if excluded := backup.excluded:
         unnamed_count = excluded.count - len(excluded.names)

@@ -21,6 +21,7 @@ from dynamo.cli.apply.rules.yaml_tree import FileError
 from dynamo.cli.locks.confirmation import confirm_default_retention
 from dynamo.cli.support.option_types import SECONDS
 from dynamo.cli.support.session import Session, warn, with_cluster, with_yes_option
+from dynamo.cli.support.terminal import print_message, say
 from dynamo.client.failure import EXIT_USAGE, EXIT_WARNING, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.text.decoding import BadText, decode_text
@@ -85,7 +86,7 @@ def command(session: Session, file: str | None, export: bool, wait_s: float, **f
 def _export(session: Session, wait_s: float, *, is_strict: bool) -> None:
     export = export_state(_call_as_admin(session, wait_s, read_whole_state))
     for warning in export.warnings:
-        warn(escape_control_chars(warning))
+        warn(t"{warning}")
     if is_strict and export.warnings:
         raise Failure("--strict refuses an incomplete export.")
     click.echo(export.text.encode(), nl=False)
@@ -111,7 +112,7 @@ def _call_as_admin[T](session: Session, wait_s: float, action: Callable[[NodeCli
             if not failure.is_temporary or timing.now() >= deadline:
                 raise
             if not is_waiting:
-                click.echo(f"Waiting for the cluster. {failure.message}", err=True)
+                print_message(t"Waiting for the cluster. {failure.message:lines}")
             is_waiting = True
         timing.sleep(RETRY_S)
 
@@ -126,7 +127,7 @@ def _load(file: str, label: str) -> Declaration:
             text = decode_text(_read_limited(stream))  # type: ignore[arg-type]
         declaration = parse_declaration(text, os.environ, read_file)
         for line, warning in declaration.list_ambiguous_points():
-            warn(f"{label}:{line}: {warning}")
+            warn(t"{label}:{line}: {warning:lines}")
         return declaration
     except OSError as error:
         message = f"{label} cannot be read: {error.strerror}."
@@ -134,7 +135,7 @@ def _load(file: str, label: str) -> Declaration:
         message = f"{label}:{error.line}: The file {error}."
     except FileError as error:
         message = f"{label}:{error.line}: {error}"
-    raise Failure(escape_control_chars(message), EXIT_USAGE)
+    raise Failure(t"{message}", EXIT_USAGE)
 
 
 def _read_limited(stream: BinaryIO) -> bytes:
@@ -185,7 +186,9 @@ class _Run:
                 "The file is partly applied." if self.has_sent_step else "Nothing was changed."
             )
             message = "\n".join([*self._format(plan.blockers + plan.unmet), outcome])
-            raise Failure(message, subject="force" * any(n.needs_force for n in plan.blockers))
+            raise Failure(
+                message, subject="force" if any(n.needs_force for n in plan.blockers) else ""
+            )
         count = format_count(len(self.changes), "change")
         summary = f"{count} would be made." if self.dry_run else f"{count} made."
         if plan.unmet:
@@ -273,7 +276,7 @@ class _Run:
                 details = ()  # The user has just written these rules, and they replace none.
             if not self.session.as_json:
                 for line in (f"{subject}: {change.title}", *details):
-                    click.echo(escape_control_chars(line))
+                    say(line)
 
     def _print_warnings(self) -> None:
         for text in self._format(note for note, is_done in self.warnings.items() if not is_done):

@@ -8,7 +8,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from itertools import groupby, islice
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 from blake3 import blake3
@@ -21,7 +21,7 @@ from dynamo.cli.support.completion import complete_member
 from dynamo.cli.support.local_target import DownloadDirectory, DownloadSink
 from dynamo.cli.support.roster import find_processes
 from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
-from dynamo.cli.support.terminal import ProgressBar, print_message
+from dynamo.cli.support.terminal import ProgressBar, print_message, say
 from dynamo.client.calls import url_of
 from dynamo.client.failure import EXIT_DENIED, EXIT_USAGE, Failure
 from dynamo.client.node_client import BLOCK_BYTES, NodeClient, read_all
@@ -29,10 +29,7 @@ from dynamo.client.paging import follow_cursor
 from dynamo.common.paths import exists, has_entries
 from dynamo.text.phrases import escape_control_chars, format_count, render_size
 from dynamo.text.timestamps import timestamp
-
-if TYPE_CHECKING:
-    from dynamo.client.transport import StreamedResponse
-
+lazy from dynamo.client.transport import StreamedResponse
 
 INDEX = "index.jsonl"
 RESTORE_BATCH = 32
@@ -77,8 +74,8 @@ def list_set_aside(session: Session, name: str, prefix: str) -> None:
             line = (
                 f"{timestamp(file.modified_ms)}  {render_size(file.size):>9}  {_format_label(file)}"
             )
-            click.echo(escape_control_chars(f"{line}  {file.fault}".rstrip()))
-    click.echo(f"Listed {format_count(count, 'set-aside file')}.", err=True)
+            say(f"{line}  {file.fault}".rstrip())
+    print_message(t"Listed {format_count(count, 'set-aside file')}.")
     node.require_complete()
 
 
@@ -118,13 +115,13 @@ def restore(session: Session, name: str, prefix: str, yes: bool) -> None:
             node.discard(member, page)
     if session.as_json:
         click.echo(json.dumps(counts))
-    click.echo(f"Restored {format_count(counts['restored'], 'file')}.", err=True)
+    print_message(t"Restored {format_count(counts['restored'], 'file')}.")
     if counts["superseded"]:
         skipped = format_count(counts["superseded"], "skipped file stays", "skipped files stay")
-        click.echo(f"{skipped} set aside.", err=True)
+        print_message(t"{skipped} set aside.")
     node.require_complete()
     if counts["failed"]:
-        raise Failure(f"{format_count(counts['failed'], 'file')} could not be restored.")
+        raise Failure(t"{format_count(counts['failed'], 'file')} could not be restored.")
 
 
 @command.command()
@@ -141,9 +138,7 @@ def export(session: Session, name: str, folder: str, prefix: str) -> None:
     The exit status is 0 only if all files were verified and saved.
     """
     if has_entries(folder or ".", if_unknown=True):
-        raise Failure(
-            f"{escape_control_chars(folder)} is not an empty folder. Name a new one.", EXIT_USAGE
-        )
+        raise Failure(t"{folder} is not an empty folder. Name a new one.", EXIT_USAGE)
     node = _SetAsideFileLister(session, name)
     saved_count = 0
     failed_count = 0
@@ -162,12 +157,10 @@ def export(session: Session, name: str, folder: str, prefix: str) -> None:
     os.sync()  # The operator may discard the originals next.
     if session.as_json:
         click.echo(json.dumps({"exported": saved_count, "failed": failed_count}))
-    click.echo(
-        f"Exported {format_count(saved_count, 'file')} to {escape_control_chars(folder)}.", err=True
-    )
+    print_message(t"Exported {format_count(saved_count, 'file')} to {folder}.")
     node.require_complete()
     if failed_count:
-        raise Failure(f"{format_count(failed_count, 'file')} could not be exported. See {INDEX}.")
+        raise Failure(t"{format_count(failed_count, 'file')} could not be exported. See {INDEX}.")
 
 
 @command.command()
@@ -183,10 +176,10 @@ def discard(session: Session, name: str, yes: bool) -> None:
         total = render_size(sum(page.size for page in pages.values()))
         warning = f"This deletes {count} ({total}) of {escape_control_chars(name)} for good."
         advice = "They may be the last copies, which `dynamo aside restore` puts back."
-        confirm(f"{warning} {advice} Continue?", yes)
+        confirm(t"{warning:lines} {advice} Continue?", yes)
     for member, page in pages.items():
         node.discard(member, page)
-    click.echo(f"Discarded {count}.", err=True)
+    print_message(t"Discarded {count}.")
     node.require_complete()
 
 
@@ -284,10 +277,10 @@ def _restore_files(
                 "failed": f"Not restored: {label}. {outcome.reason}",
             }
             if state in messages:
-                click.echo(escape_control_chars(messages[state]), err=True)
+                print_message(messages[state])
             elif outcome.reason and outcome.reason not in notes:
                 notes.add(outcome.reason)
-                click.echo(escape_control_chars(outcome.reason), err=True)
+                print_message(outcome.reason)
             if state == "running":
                 running_files.append(file)
             elif state != "gone":

@@ -20,7 +20,7 @@ from dynamo.api.cluster import ClusterJson
 from dynamo.cli.support.option_types import QuantityType, warn_of_ambiguous_point
 from dynamo.cli.support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli.support.session import Session, warn, with_cluster
-from dynamo.cli.support.terminal import print_table
+from dynamo.cli.support.terminal import print_message, print_table
 from dynamo.client.calls import Answer
 from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
@@ -137,10 +137,12 @@ def command(
         if entries:
             _print_entries(entries, now, with_values=values)
         else:
-            advice = " For a prefix, end the path with a slash." * bool(
-                target and not target.is_folder
+            advice = (
+                " For a prefix, end the path with a slash."
+                if target and not target.is_folder
+                else ""
             )
-            click.echo(f"No matching entries.{advice}", err=True)
+            print_message(t"No matching entries.{advice}")
         for note in _list_notes(entries, page, period_start, now):
             click.echo(note, err=True)
     _warn_of_gaps(page.gaps, period_start, now)
@@ -179,7 +181,7 @@ def _warn_of_gaps(gaps: list[GapJson], period_start: str, now: float) -> None:
         if gap.before > period_start:
             time_text = render_local_time(gap.before, now, with_seconds=True)
             consequence = _GAPS.get(gap.cause, _UNKNOWN_GAP).format(time_text)
-            warn(f"{escape_control_chars(gap.node)} {consequence}")
+            warn(t"{gap.node} {consequence}")
 
 
 def _report_silent_nodes(session: Session, silent_nodes: dict[str, str], since: str) -> None:
@@ -187,7 +189,7 @@ def _report_silent_nodes(session: Session, silent_nodes: dict[str, str], since: 
     if silent_nodes and since:
         absent_nodes = _list_absent_since(session.client().fetch_cluster().value, since)
         for name in map(escape_control_chars, absent_nodes):
-            warn(f"{name} is evicted, and was not seen in this period. Its log was not searched.")
+            warn(t"{name} is evicted, and was not seen in this period. Its log was not searched.")
         silent_nodes = {
             name: reason
             for name, reason in silent_nodes.items()
@@ -218,7 +220,7 @@ def _read_times(times: Mapping[str, str], now: float) -> AuditPageQuery:
     try:
         period = read_period(times, now, is_local=True)
     except BadTime as error:
-        raise Failure(f"--{error.name} {times[error.name]!r} {error}.", EXIT_USAGE) from None
+        raise Failure(t"--{error.name} {times[error.name]!r} {error:lines}.", EXIT_USAGE) from None
     for name in period:
         warn_of_ambiguous_point(times[name])
     if "until" in period and period.get("since", 0) > period["until"]:
@@ -227,7 +229,7 @@ def _read_times(times: Mapping[str, str], now: float) -> AuditPageQuery:
         last_ms = read_timestamp_span(times["until"], now, is_local=True)[1]
         if last_ms - period["until"] > 60_000:
             end = render_local_time(timestamp(last_ms), now, with_seconds=True)
-            warn(f"--until means the start of that day. To include the day, write '{end}'.")
+            warn(t"--until means the start of that day. To include the day, write '{end}'.")
     return cast("AuditPageQuery", {name: timestamp(ms) for name, ms in period.items()})
 
 

@@ -80,12 +80,20 @@ def ls(session: Session, path: Path, as_json: bool) -> None:
             render_number(summary["files"]),
             "" if summary["damaged"] else render_size(summary["bytes"]),
             "damaged" if summary["damaged"] else "" if summary["complete"] else "not complete",
-            *[", ".join(summary["excluded"] or ())] * has_exclusion,
+            *([", ".join(summary["excluded"] or ())] if has_exclusion else []),
         )
         for time_ms, summary in summaries.items()
     ]
-    header = ("TIME", "CLUSTER", "BUCKETS", "FILES", "SIZE", "", *["EXCLUDED"] * has_exclusion)
-    print_table(header, rows, "BUCKETS FILES SIZE", wrapped="EXCLUDED" * has_exclusion)
+    header = (
+        "TIME",
+        "CLUSTER",
+        "BUCKETS",
+        "FILES",
+        "SIZE",
+        "",
+        *(["EXCLUDED"] if has_exclusion else []),
+    )
+    print_table(header, rows, "BUCKETS FILES SIZE", wrapped="EXCLUDED" if has_exclusion else "")
 
 
 def _describe_snapshot(repo: BackupRepository, time_ms: int) -> dict[str, Any]:
@@ -175,19 +183,19 @@ def _require_intact(
     repo: BackupRepository, damaged_files: list[str], missing_files: list[str], newest_faults: int
 ) -> None:
     """Raise `Failure` if a check has found damage, or faults in the newest snapshot."""
-    damage_note = f" Damaged: {render_names(damaged_files)}. Do not trust this disk." * bool(
-        damaged_files
+    damage_note = (
+        f" Damaged: {render_names(damaged_files)}. Do not trust this disk." if damaged_files else ""
     )
     if missing_files:
         damage_note += f" Missing: {render_names(missing_files)}. {missing_snapshot_advice(repo)}"
     if newest_faults:
         raise Failure(
-            "The newest snapshot cannot be fully restored. If the cluster still has the files, "
-            f"`dynamo backup make` reads them again.{damage_note}"
+            t"The newest snapshot cannot be fully restored. If the cluster still has the files, "
+            t"`dynamo backup make` reads them again.{damage_note}"
         )
     if damage_note:
         raise Failure(
-            f"The newest {'remaining ' * bool(missing_files)}snapshot is intact.{damage_note}"
+            t"The newest {('remaining ' if missing_files else '')}snapshot is intact.{damage_note}"
         )
 
 
@@ -214,7 +222,7 @@ def prune(session: Session, path: Path, keep: int | None, is_dry_run: bool, yes:
     with open_to_prune(path, read_passphrase) as repo:
         if not is_dry_run and (missing_times := repo.list_missing_snapshots()):
             confirm(
-                f"{describe_missing_snapshots(repo, missing_times)} Delete their data permanently?",
+                t"{describe_missing_snapshots(repo, missing_times)} Delete their data permanently?",
                 yes,
             )
             repo.delete_snapshots(missing_times)

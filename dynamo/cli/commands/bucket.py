@@ -34,7 +34,7 @@ from dynamo.cli.support.session import (
     with_cluster,
     with_yes_option,
 )
-from dynamo.cli.support.terminal import print_table, print_text
+from dynamo.cli.support.terminal import print_message, print_table, print_text
 from dynamo.cli.version_retention import list_earlier_expiries
 from dynamo.client.calls import NodeAnswer, decode_reply
 from dynamo.client.failure import Failure
@@ -169,7 +169,7 @@ def make_bucket(session: Session, name: str, s3: bool, **properties: Any) -> Non
         properties |= S3_PROPERTIES
     # A PUT would succeed for a bucket that exists with these properties.
     if client.call(api.buckets.get_bucket(name), accept=(404,)).status != 404:
-        raise Failure(f"Bucket {label} already exists. Use `dynamo bucket set` to change it.")
+        raise Failure(t"Bucket {label} already exists. Use `dynamo bucket set` to change it.")
     settings = _pop_versioning_settings(properties)
     code = codes.pop_code_options(properties)
     if _needs_versioning(settings):
@@ -267,8 +267,8 @@ def _needs_versioning(settings: dict[str, Any]) -> bool:
 def _warn_if_still_open(bucket: CountedBucketJson) -> None:
     if not bucket.public and (summary := _summarize_anonymous_access(bucket)):
         warn(
-            f"Bucket {escape_control_chars(bucket.name)} stays public through its policy or "
-            f"ACL: without a key, anyone can {summary}. Change these, or set a public access block."
+            t"Bucket {bucket.name} stays public through its policy or "
+            t"ACL: without a key, anyone can {summary}. Change these, or set a public access block."
         )
 
 
@@ -280,7 +280,7 @@ def _warn_of_earlier_expiries(client: NodeClient, name: str) -> None:
     settings = fetch_settings(client, name, "lifecycle,old_versions,other_rules", is_needed=False)
     days = settings.old_versions.days if settings.old_versions else None
     for expiry in list_earlier_expiries(settings, days):
-        warn(escape_control_chars(f"{expiry.describe()} `dynamo bucket show` lists the rules."))
+        warn(t"{expiry.describe()} `dynamo bucket show` lists the rules.")
 
 
 def _warn_if_unavailable(session: Session, name: str) -> None:
@@ -293,8 +293,8 @@ def _warn_if_unavailable(session: Session, name: str) -> None:
     labels: dict[RequestKind, str] = {"read": "reads", "write": "writes", "list": "listings"}
     if kinds := [label for kind, label in labels.items() if name in buckets.get(kind, ())]:
         warn(
-            f"With these settings, requests fail now in bucket {escape_control_chars(name)} "
-            f"({', '.join(kinds)}). Run `dynamo status` for the cause and what to do."
+            t"With these settings, requests fail now in bucket {name} "
+            t"({', '.join(kinds)}). Run `dynamo status` for the cause and what to do."
         )
 
 
@@ -371,7 +371,7 @@ def remove_bucket(session: Session, name: str, purge: bool, yes: bool) -> None:
         return
     action = "Permanently delete" if purge else "Delete"
     confirm(
-        f"{action} bucket {escape_control_chars(name)} and {_describe_contents(bucket)}?",
+        t"{action} bucket {name} and {_describe_contents(bucket)}?",
         yes,
     )
     # The bucket existed a moment ago, so a 404 means that an earlier attempt deleted it.
@@ -385,7 +385,7 @@ def remove_bucket(session: Session, name: str, purge: bool, yes: bool) -> None:
     if shows_undo and (retained_buckets := deleted_buckets.fetch_deleted(client, name)):
         expiry = render_local_time(retained_buckets[0].expires, session.timing.wall())
         undo_command = f"dynamo bucket undelete {escape_control_chars(shlex.quote(name))}"
-        click.echo(f"The data is kept until {expiry}. `{undo_command}` restores it.", err=True)
+        print_message(t"The data is kept until {expiry}. `{undo_command}` restores it.")
 
 
 _id_option = click.option(
@@ -420,7 +420,7 @@ def undelete(session: Session, name: str, which: int | None) -> None:
             escape_control_chars(problem.detail)
             + (advice if problem.code == "bucket_exists" else "")
         )
-    session.report_result(response, f"Bucket {escape_control_chars(name)} is restored.")
+    session.report_result(response, t"Bucket {name} is restored.")
     if not session.as_json and (
         namesakes := deleted_buckets.fetch_deleted(client, name.rstrip("/"))
     ):
@@ -444,7 +444,7 @@ def purge_deleted(session: Session, name: str, which: int | None, yes: bool) -> 
 def _purge_deleted(session: Session, name: str, bucket_id: int | None, yes: bool) -> None:
     call = api.buckets.purge_bucket(_check_name(name), _id_query(bucket_id))
     subject = "all deleted buckets" if bucket_id is None else f"deleted bucket {bucket_id}"
-    confirm(f"Permanently free the data of {subject} named {escape_control_chars(name)}?", yes)
+    confirm(t"Permanently free the data of {subject} named {name}?", yes)
     response = session.client().call(call, repeat=False)
     session.report_result(response, "")
 
@@ -457,7 +457,7 @@ def _confirm_shortage(client: NodeClient, name: str, copies: int | None) -> bool
     preview = client.fetch_or_none(dry_run, accept=(400,))
     for warning in (preview.warnings or ()) if preview else ():
         if warning.kind == "lacks_space":
-            confirm_or_warn(escape_control_chars(warning.message))
+            confirm_or_warn(t"{warning.message}")
             return True
     return False
 
@@ -491,7 +491,7 @@ def print_buckets(session: Session) -> None:
         _print_bucket_table(session, client, buckets)
     else:
         absence = "Your key sees no buckets" if has_hidden else "There are no buckets"
-        click.echo(f"{absence}. Create one with `dynamo bucket make NAME`.", err=True)
+        print_message(t"{absence}. Create one with `dynamo bucket make NAME`.")
     if has_hidden:
         note_partial_buckets()
 
@@ -512,13 +512,16 @@ def _print_bucket_table(
             _mark_approximate(bucket, render_number(bucket.objects)),
             _mark_approximate(bucket, render_size(bucket.bytes)),
             str(bucket.n or "default"),
-            *[code_names.get(bucket.name, "off")] * bool(code_names),
+            *([code_names.get(bucket.name, "off")] if code_names else []),
             bucket.conflicts,
             render_local_time(bucket.created, session.timing.wall())
             + (" (undeleted)" if bucket.undeleted else ""),
-            *[(summary or MISSING) if bucket.anonymous_access is not UNSET else "not shown"]
-            * has_open_bucket,
-            *[_describe_quota(bucket)] * has_quota,
+            *(
+                [(summary or MISSING) if bucket.anonymous_access is not UNSET else "not shown"]
+                if has_open_bucket
+                else []
+            ),
+            *([_describe_quota(bucket)] if has_quota else []),
         )
         for bucket, summary in zip(buckets, summaries, strict=True)
     ]
@@ -527,11 +530,11 @@ def _print_bucket_table(
         "FILES",
         "SIZE",
         "REPLICAS",
-        *["CODE"] * bool(code_names),
+        *(["CODE"] if code_names else []),
         "CONFLICTS",
         "CREATED",
-        *["WITHOUT A KEY"] * has_open_bucket,
-        *["QUOTA"] * has_quota,
+        *(["WITHOUT A KEY"] if has_open_bucket else []),
+        *(["QUOTA"] if has_quota else []),
     )
     print_table(header, rows, right="FILES SIZE QUOTA")
     if not is_exact:

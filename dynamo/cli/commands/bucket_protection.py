@@ -136,7 +136,7 @@ def policy(session: Session, name: str, file: BinaryIO | None, remove: bool) -> 
     response = client.call(
         api.settings.change_settings(name, api.settings.SettingsChange(policy=text))
     )
-    session.report_result(response, f"The policy is {'removed' if remove else 'set'}.")
+    session.report_result(response, t"The policy is {'removed' if remove else 'set'}.")
     print_warnings(response)
     if text is not None:
         warn_of_partial_denials(session, client, name, text)

@@ -6,6 +6,7 @@ from dynamo import api
 from dynamo.api.model import SettingDifference, SettingValue
 from dynamo.cli.support.path_arguments import STORED_PATH
 from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.cli.support.terminal import say
 from dynamo.text.bucket_kinds import ask_to_discard_siblings
 from dynamo.text.phrases import escape_control_chars
 
@@ -36,15 +37,15 @@ def settle(session: Session, name: str, keep: api.merging.Choice | None, yes: bo
             confirm(ask_to_discard_siblings(escape_control_chars(name)), yes)
         choice = api.merging.settle_merge_conflict(bucket, api.merging.MergeChoice(keep))
         result = client.call(choice, repeat=False)
-        session.report_result(result, f"Bucket {escape_control_chars(name)} is settled.")
+        session.report_result(result, t"Bucket {name} is settled.")
         return
     if session.as_json:
         session.print_response(response)
         return
     for difference in response.value.differences:
-        click.echo(escape_control_chars(difference.setting))
+        say(difference.setting)
         for side, value in _list_sides(difference).items():
-            click.echo(escape_control_chars(f"  {side:8} {value or 'default'}"))
+            say(f"  {side:8} {value or 'default'}")
 
 
 def _list_sides(difference: SettingDifference) -> dict[str, SettingValue]:

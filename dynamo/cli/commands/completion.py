@@ -1,6 +1,9 @@
 """The subcommand `dynamo completion`."""
 
 import click
+lazy from click.shell_completion import get_completion_class
+
+lazy from dynamo.cli.root import root
 
 _END_OF_BASH = """\
     done
@@ -26,10 +29,6 @@ def command(shell: str) -> None:
         eval "$(dynamo completion zsh)"        in ~/.zshrc
         dynamo completion fish | source        in ~/.config/fish/config.fish
     """
-    from click.shell_completion import get_completion_class
-
-    from dynamo.cli.root import root
-
     completion_class = get_completion_class(shell)
     assert completion_class is not None, "click knows these shells"
     script = completion_class(root, {}, "dynamo", "_DYNAMO_COMPLETE").source()

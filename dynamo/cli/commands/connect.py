@@ -16,6 +16,7 @@ from dynamo.cli.s3_endpoint import choose_url, discover_endpoint
 from dynamo.cli.support.public_names import warn_if_internal
 from dynamo.cli.support.roster import describe_absence, list_absent_evicted, list_nodes
 from dynamo.cli.support.session import Session, with_cluster
+from dynamo.cli.support.terminal import print_message
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_list import node_url
 from dynamo.features.s3.commands.client_settings import (
@@ -56,7 +57,7 @@ def command(session: Session, client: str, s3: str | None, resolver: str) -> Non
     admin token.
     """
     if resolver and client != "nginx":
-        raise Failure(f"--resolver is for nginx. Leave it out for {client}.", EXIT_USAGE)
+        raise Failure(t"--resolver is for nginx. Leave it out for {client}.", EXIT_USAGE)
     if not re.fullmatch(r"[\w.:\[\]-]*", resolver):
         raise Failure("--resolver takes the address of a DNS server, as HOST[:PORT].", EXIT_USAGE)
     if client not in BALANCERS:
@@ -64,7 +65,7 @@ def command(session: Session, client: str, s3: str | None, resolver: str) -> Non
     elif s3 is None:
         _print_balancer_config(session, client, resolver)
     else:
-        raise Failure(f"--s3 is for S3 clients. Leave it out for {client}.", EXIT_USAGE)
+        raise Failure(t"--s3 is for S3 clients. Leave it out for {client}.", EXIT_USAGE)
 
 
 def _print_balancer_config(session: Session, program: str, resolver: str) -> None:
@@ -75,10 +76,9 @@ def _print_balancer_config(session: Session, program: str, resolver: str) -> Non
     is_https = session.nodes.current_url.startswith("https:")
     upstreams = find_upstreams(list_nodes(response.value), is_https=is_https)
     for node in list_absent_evicted(response.value):
-        click.echo(
-            f"{describe_absence(response.value, node.name)} Print the file again when it has "
-            "rejoined, or was replaced or removed.",
-            err=True,
+        print_message(
+            t"{describe_absence(response.value, node.name)} Print the file again when it has "
+            t"rejoined, or was replaced or removed."
         )
     if program == "nginx" and upstreams.host_names:
         upstreams = (
@@ -88,16 +88,14 @@ def _print_balancer_config(session: Session, program: str, resolver: str) -> Non
         )
     click.echo(BALANCERS[program](upstreams), nl=False)
     if upstreams.tls_name:
-        click.echo(
-            f"The balancer connects to the nodes over TLS. Copy their CA certificate to {CA_FILE}. "
-            "Unless you have set `tls.cert`, it is secrets/ca.pem in a node's data directory.",
-            err=True,
+        print_message(
+            t"The balancer connects to the nodes over TLS. Copy their CA certificate to {CA_FILE}. "
+            t"Unless you have set `tls.cert`, it is secrets/ca.pem in a node's data directory."
         )
     if upstreams.tls_name == UNKNOWN_NAME:
-        click.echo(
-            "The nodes are unreachable from here, or their certificates share no host name. "
-            f"Replace {UNKNOWN_NAME} with a name that all cover. Generated ones cover localhost.",
-            err=True,
+        print_message(
+            t"The nodes are unreachable from here, or their certificates share no host name. "
+            t"Replace {UNKNOWN_NAME} with a name that all cover. Generated ones cover localhost."
         )
     click.echo(
         "On each node, add the balancer's address to `http.trusted_proxies`, and its host name to "
@@ -122,10 +120,9 @@ def _resolve_names_if_local(upstreams: Upstreams) -> Upstreams:
             advice += f" It leaves out what does not resolve now: {', '.join(unresolved_names)}."
     else:
         advice = "It also needs a reload when an address changes."
-    click.echo(
-        f"nginx does not start unless the host names of all nodes resolve. {advice} "
-        "With nginx 1.27.3 or later, use --resolver instead.",
-        err=True,
+    print_message(
+        t"nginx does not start unless the host names of all nodes resolve. {advice} "
+        t"With nginx 1.27.3 or later, use --resolver instead."
     )
     return upstreams._replace(resolved=ip_addresses or None)
 
@@ -153,8 +150,7 @@ def _print_client_config(session: Session, client: str, s3: str | None) -> None:
     if session.login.ca and url.startswith("https:"):
         click.echo(TRUST_ADVICE.format(variable=CA_VARIABLES[client]), err=True)
     if not secret:
-        click.echo(
-            f"Replace {KEY_ID} and {SECRET} with your access key. If the cluster does not require "
-            "keys, leave them as they are.",
-            err=True,
+        print_message(
+            t"Replace {KEY_ID} and {SECRET} with your access key. If the cluster does not require "
+            t"keys, leave them as they are."
         )

@@ -91,7 +91,7 @@ def command(session: Session, sources: tuple[str, ...], target: str, **flags: An
             ambiguous_paths.append(("folder", os.path.dirname(target)))
         if failure.exit_code == EXIT_NOT_FOUND and ambiguous_paths:
             noun, path = ambiguous_paths[0]
-            failure.add_advice(f"The {noun} on this machine is ./{escape_control_chars(path)}.")
+            failure.add_advice(t"The {noun} on this machine is ./{path}.")
         raise
     finally:
         report_unfinished_uploads(uploader)
@@ -110,8 +110,8 @@ def _warn_of_local_paths(sources: tuple[str, ...]) -> None:
     """Warn of a copy within the store that may be meant as an upload."""
     for source in map(escape_control_chars, filter(_is_ambiguous_path, sources)):
         warn(
-            f"{source} means the path in the store, so it is not uploaded. For the one on this "
-            f"machine, write ./{source}."
+            t"{source} means the path in the store, so it is not uploaded. For the one on this "
+            t"machine, write ./{source}."
         )
 
 

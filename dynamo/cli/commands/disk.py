@@ -177,8 +177,8 @@ def _wait_until_visible(session: Session, node: str, plan: DiskPlan) -> None:
                 return
         session.timing.sleep(POLL_S)
     raise Failure(
-        f"{escape_control_chars(node)} has stored the change, but does not show it yet. Leave "
-        "all disks in place, and check `dynamo disk list` and the node's log."
+        t"{node} has stored the change, but does not show it yet. Leave "
+        t"all disks in place, and check `dynamo disk list` and the node's log."
     )
 
 
@@ -188,7 +188,7 @@ def _client_of(session: Session, name: str) -> NodeClient:
     require_reachable(cluster, name)
     if not is_running(node):
         raise Failure(
-            f"{describe_absence(cluster, name)} Start it first; it can run with failed disks."
+            t"{describe_absence(cluster, name)} Start it first; it can run with failed disks."
         )
     return session.client_of_member(node.api)
 

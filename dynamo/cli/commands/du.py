@@ -19,7 +19,7 @@ from dynamo.cli.support.path_arguments import (
     parse_path,
 )
 from dynamo.cli.support.session import Session, warn, with_cluster
-from dynamo.cli.support.terminal import ProgressBar, print_table
+from dynamo.cli.support.terminal import ProgressBar, print_message, print_table
 from dynamo.cli.unfinished_uploads import find_uploads, measure_upload
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
@@ -82,7 +82,7 @@ def command(session: Session, place: str | None, versions: bool) -> None:
         fields |= {name: None if uploads["unknown"] else uploads[name] for name in _UPLOAD_FIELDS}
     _print_usage(session, folders, total, columns, fields)
     for note in () if session.as_json else notes:
-        click.echo(escape_control_chars(note), err=True)
+        print_message(note)
     _warn_of_omissions(total, has_hidden_buckets=bool(fields.get("partial")))
 
 
@@ -90,9 +90,9 @@ def _warn_of_omissions(total: Counter[str], *, has_hidden_buckets: bool) -> None
     if has_hidden_buckets:
         note_partial_buckets()
     if count := total["unreadable"]:
-        warn(f"The sizes leave out {format_count(count, 'file')} that cannot be read now.")
+        warn(t"The sizes leave out {format_count(count, 'file')} that cannot be read now.")
     if count := total["conflicted"]:
-        warn(f"Of {format_count(count, 'file')} with siblings, only the newest sibling counts.")
+        warn(t"Of {format_count(count, 'file')} with siblings, only the newest sibling counts.")
 
 
 def _count_uploads(client: NodeClient, path: StoredPath, total: Counter[str]) -> list[str]:
@@ -100,7 +100,7 @@ def _count_uploads(client: NodeClient, path: StoredPath, total: Counter[str]) ->
     try:
         sizes = [measure_upload(client, upload) for upload in find_uploads(client, path)]
     except Failure as failure:
-        warn(f"Unfinished uploads in {path} are not counted. {failure.message}")
+        warn(t"Unfinished uploads in {path} are not counted. {failure.message:lines}")
         total["unknown"] += 1
         return []
     if not sizes:
@@ -109,7 +109,7 @@ def _count_uploads(client: NodeClient, path: StoredPath, total: Counter[str]) ->
     total.update(uploads=len(sizes), upload_bytes=size)
     return [
         f"{path} also has {format_count(len(sizes), 'unfinished upload')} of "
-        f"{'at least ' * (None in sizes)}{render_size(size)}. To free that space, run "
+        f"{'at least ' if None in sizes else ''}{render_size(size)}. To free that space, run "
         f"`{format_bucket_command('uploads rm', _format_path(path))}`."
     ]
 

@@ -19,7 +19,6 @@ from dynamo.features.old_formats.subjects import is_subject_with_name
 from dynamo.text.decoding import decode_text
 from dynamo.text.phrases import (
     MISSING,
-    escape_control_chars,
     format_access_key,
     format_count,
     render_names,
@@ -158,9 +157,9 @@ def log_out(session: Session, name: str, subject: str) -> None:
         _warn_of_unknown_subject(client, name, subject)
     for skipped_issuer in response.value.skipped_issuers:
         warn(
-            f"The issuer {skipped_issuer} was skipped. It has the same URL, but no signing key "
-            "is known to be the same. If it has the same users, run:  dynamo issuer logout "
-            f"{skipped_issuer} {'-- ' if subject.startswith('-') else ''}{shlex.quote(subject)}"
+            t"The issuer {skipped_issuer} was skipped. It has the same URL, but no signing key "
+            t"is known to be the same. If it has the same users, run:  dynamo issuer logout "
+            t"{skipped_issuer} {'-- ' if subject.startswith('-') else ''}{shlex.quote(subject)}"
         )
     if key_ids and response.value.skipped_issuers:
         warn("Keys record only the issuer's URL, so some may be of a namesake at a skipped issuer.")
@@ -180,7 +179,9 @@ def _warn_of_unknown_subject(client: NodeClient, name: str, subject: str) -> Non
         query: api.audit.AuditPageQuery = {"key": subject, "issuer": urls.get(name, name)}
         page = client.call(api.audit.search_audit_log(query)).value
     except Failure as failure:
-        warn(f"It is unknown whether {subject!r} has ever logged in. {failure.message} {advice}")
+        warn(
+            t"It is unknown whether {subject!r} has ever logged in. {failure.message:lines} {advice}"
+        )
         return
     subjects = {entry.subject for entry in page.entries}
     if any(text == subject or is_subject_with_name(text, subject) for text in subjects):
@@ -188,13 +189,13 @@ def _warn_of_unknown_subject(client: NodeClient, name: str, subject: str) -> Non
     if names := {each.node for each in page.silent} | {gap.node for gap in page.gaps}:
         nodes = render_names(sorted(names))
         warn(
-            f"It is unknown whether {subject!r} has ever logged in, because the audit entries of "
-            f"{nodes} are missing. The logout holds in any case. {advice}"
+            t"It is unknown whether {subject!r} has ever logged in, because the audit entries of "
+            t"{nodes} are missing. The logout holds in any case. {advice}"
         )
         return
     warn(
-        f"The audit log has never seen the subject {subject!r} at {name}, so probably no "
-        f"session has ended. {advice}"
+        t"The audit log has never seen the subject {subject!r} at {name}, so probably no "
+        t"session has ended. {advice}"
     )
 
 
@@ -207,8 +208,8 @@ def remove(session: Session, name: str, yes: bool) -> None:
     client = session.client()
     issuer = next((issuer for issuer in fetch_issuers(client) if issuer.name == name), None)
     if issuer is None:
-        raise Failure(f"There is no issuer {escape_control_chars(name)}.", EXIT_NOT_FOUND)
+        raise Failure(t"There is no issuer {name}.", EXIT_NOT_FOUND)
     if issuer.rules:
         rule_count = format_count(len(issuer.rules), "trust rule")
-        confirm(f"Remove the issuer {name} with {rule_count}, and end its sessions?", yes)
+        confirm(t"Remove the issuer {name} with {rule_count}, and end its sessions?", yes)
     client.call(api.issuers.delete_issuer(name))

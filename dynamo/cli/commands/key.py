@@ -37,7 +37,7 @@ from dynamo.cli.support.option_types import DURATION, warn_of_ambiguous_point
 from dynamo.cli.support.originals import Originals
 from dynamo.cli.support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli.support.session import Session, confirm, warn, with_cluster, with_yes_option
-from dynamo.cli.support.terminal import print_table
+from dynamo.cli.support.terminal import print_message, print_table
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.login import read_login, read_piped_line, store_login
 from dynamo.client.node_client import NodeClient
@@ -187,7 +187,9 @@ def make(
         advice = f"The key is not usable. `dynamo key rm {quoted_id}` removes it."
         if secret is not None:
             advice = "The key lacks permissions. Run this command again."
-        raise Failure(f"{failure.message} {advice}", failure.exit_code, failure.code) from None
+        raise Failure(
+            t"{failure.message:lines} {advice}", failure.exit_code, failure.code
+        ) from None
     if session.as_json:
         document = response.json()
         with suppress(Failure):  # The secret must be shown in any case.
@@ -207,12 +209,11 @@ def _set_observe(client: NodeClient, key_id: str, *, observe: bool) -> None:
 
 
 def _suggest_permissions(quoted_id: str) -> None:
-    click.echo(
-        "The key has no permissions yet. Give it either a policy or grants:\n"
-        f"    dynamo key policy {quoted_id} FILE\n"
-        f"    dynamo key allow {quoted_id} --read BUCKET --write BUCKET\n"
-        "For private folders, use only a policy. A grant applies to all users of the key.",
-        err=True,
+    print_message(
+        t"The key has no permissions yet. Give it either a policy or grants:\n"
+        t"    dynamo key policy {quoted_id} FILE\n"
+        t"    dynamo key allow {quoted_id} --read BUCKET --write BUCKET\n"
+        t"For private folders, use only a policy. A grant applies to all users of the key."
     )
 
 
@@ -228,11 +229,10 @@ def _check_new_key(
         _require_folders(grants, next((key for key in keys if key.id == key_id), None))
     namesake_ids = [key.id for key in keys if key.name == name and key.id != key_id]
     if name and namesake_ids:
-        click.echo(
-            f"The name {escape_control_chars(name)} is also used by "
-            f"{escape_control_chars(render_names(namesake_ids))}, so commands must now refer "
-            "to these keys by ID. To replace a key's secret instead, use `dynamo key rotate`.",
-            err=True,
+        print_message(
+            t"The name {name} is also used by "
+            t"{render_names(namesake_ids)}, so commands must now refer "
+            t"to these keys by ID. To replace a key's secret instead, use `dynamo key rotate`."
         )
 
 
@@ -240,17 +240,14 @@ def _print_key(key: MadeKeyJson, *, is_user_supplied: bool) -> None:
     """Print a key. A user-supplied secret is omitted, to keep it out of logs."""
     if is_user_supplied:
         template = escape_control_chars(join_id_and_secret(key.id, "SECRET"))
-        click.echo(
-            f"The key is ready. Pass it to `dynamo login` or DYNAMO_KEY as {template}.", err=True
-        )
+        print_message(t"The key is ready. Pass it to `dynamo login` or DYNAMO_KEY as {template}.")
         return
     click.echo(join_id_and_secret(key.id, key.secret))
     dot_hint = " In the ID, %2E stands for a dot." if "." in key.id else ""
-    click.echo(
-        "Store this key now, because it is shown only once. Pass the whole value to `dynamo "
-        "login` or DYNAMO_KEY. For S3, the part before the dot is the access key ID, and the "
-        f"rest is the secret.{dot_hint}",
-        err=True,
+    print_message(
+        t"Store this key now, because it is shown only once. Pass the whole value to `dynamo "
+        t"login` or DYNAMO_KEY. For S3, the part before the dot is the access key ID, and the "
+        t"rest is the secret.{dot_hint}"
     )
 
 
@@ -276,7 +273,7 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
     access_key = select_key(keys, key)
     expiry = f"after {render_duration(overlap)}" if overlap else "immediately"
     if not overlap:
-        confirm(f"Rotate the key {_name_and_id(access_key)}? Its old secret expires {expiry}.", yes)
+        confirm(t"Rotate the key {_name_and_id(access_key)}? Its old secret expires {expiry}.", yes)
     body = api.keys.KeyRotationJson(secret, overlap or 0)
     # A retry would rotate again, and invalidate the secret that clients still use.
     try:
@@ -284,8 +281,8 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
     except Failure as failure:
         if failure.is_outcome_unknown and overlap:
             failure.add_advice(
-                f"If it was, the old secret expires {expiry}, or immediately at the next rotation. "
-                "To avoid an outage, move its clients to a new key from `dynamo key make`."
+                t"If it was, the old secret expires {expiry}, or immediately at the next rotation. "
+                t"To avoid an outage, move its clients to a new key from `dynamo key make`."
             )
         raise
     new_key = response.value
@@ -294,7 +291,7 @@ def rotate(session: Session, key: str, overlap: int | None, secret: str | None, 
         session.print_response(response)
     else:
         _print_key(new_key, is_user_supplied=secret is not None)
-        click.echo(f"The old secret expires {expiry}.", err=True)
+        print_message(t"The old secret expires {expiry}.")
     accounts = list_service_accounts(keys, access_key.id)
     advice = "If those may have leaked too, rotate each of them."
     warn_of_accounts(session, access_key.id, accounts, "keep their secrets", advice)
@@ -377,18 +374,15 @@ def _report_remaining_grants(client: NodeClient, key: KeyJson, bucket: str) -> N
     grants = [right for right in key.rights if right.bucket == bucket]
     if grants and client.call(api.keys.list_rights(bucket)).value.owner == key.id:
         warn(
-            f"The key still has full access to {escape_control_chars(bucket)}, because it owns the "
-            "bucket. A key owns the buckets that it has created, and the first key also those of "
-            "the admin token. To end its access, give its clients another key, and run `dynamo "
-            f"key rm {escape_control_chars(shlex.quote(key.id))}`."
+            t"The key still has full access to {bucket}, because it owns the "
+            t"bucket. A key owns the buckets that it has created, and the first key also those of "
+            t"the admin token. To end its access, give its clients another key, and run `dynamo "
+            t"key rm {shlex.quote(key.id)}`."
         )
     elif rights := ", ".join(
         describe_grants(replace(key, rights=grants, create_buckets=False, observe=False))
     ):
-        click.echo(
-            f"The key still has these grants in the bucket: {escape_control_chars(rights)}",
-            err=True,
-        )
+        print_message(t"The key still has these grants in the bucket: {rights}")
 
 
 @command.command("rm")
@@ -407,7 +401,7 @@ def revoke(session: Session, key: str, includes_accounts: bool, yes: bool) -> No
     accounts = list_service_accounts(keys, key)
     is_revoked_user = bool(accounts) and all(other.id != key for other in keys)
     if is_revoked_user and includes_accounts:
-        confirm(f"Revoke {_name_accounts(key, accounts)}? Their clients will lose access.", yes)
+        confirm(t"Revoke {_name_accounts(key, accounts)}? Their clients will lose access.", yes)
         _revoke_keys(session, client, accounts)
         return
     if is_revoked_user:
@@ -418,7 +412,7 @@ def revoke(session: Session, key: str, includes_accounts: bool, yes: bool) -> No
     subject = f"the key {_name_and_id(access_key)}? Its"
     if accounts and includes_accounts:
         subject = f"the key {_name_and_id(access_key)} and {_name_accounts(user, accounts)}? Their"
-    confirm(f"Revoke {subject} clients will lose access.", yes)
+    confirm(t"Revoke {subject} clients will lose access.", yes)
     if accounts and not (includes_accounts or yes):
         includes_accounts = click.confirm(
             f"Also revoke {_name_accounts(user, accounts)}?", err=True
@@ -442,7 +436,9 @@ def _revoke_keys(session: Session, client: NodeClient, keys: list[KeyJson]) -> N
     if revocation:
         members = revocation.known_to
         verb = "rejects" if len(members) == 1 else "reject"
-        message = f"{render_names(members)} {verb} the key{'s' * (len(keys) > 1)} from now on."
+        message = (
+            f"{render_names(members)} {verb} the key{'s' if len(keys) > 1 else ''} from now on."
+        )
     if revocation and revocation.unknown_to:
         message += (
             f" {render_names(revocation.unknown_to)} cannot be reached, and will apply the "
@@ -483,7 +479,7 @@ def list_keys(session: Session) -> None:
     reasons = {member.node: member.why for member in listing.silent}
     for reason in dict.fromkeys(reasons.values()):
         nodes = render_names([node for node in reasons if reasons[node] == reason])
-        warn(escape_control_chars(f"The uses of keys through {nodes} are unknown ({reason})."))
+        warn(t"The uses of keys through {nodes} are unknown ({reason}).")
 
 
 def _describe_last_use(last_use: LastUseJson, now: float) -> str:
@@ -546,7 +542,7 @@ def _add_grants(client: NodeClient, key_id: str, grants: list[_Grant], raw_prefi
         else:
             client.call(api.keys.give_right(target.bucket, key_id, body))
         for warning in list_grant_warnings(target.bucket, target.key):
-            warn(escape_control_chars(warning.message))
+            warn(t"{warning.message}")
 
 
 def _means_all_buckets(client: NodeClient, bucket: str) -> bool:

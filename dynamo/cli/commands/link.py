@@ -10,9 +10,10 @@ from dynamo.cli.support.option_types import DURATION, SIZE
 from dynamo.cli.support.path_arguments import STORED_PATH, is_file, parse_file_path
 from dynamo.cli.support.public_names import warn_if_internal
 from dynamo.cli.support.session import Session, warn, with_cluster
+from dynamo.cli.support.terminal import print_message
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.text.keys import LINK_S_MAX
-from dynamo.text.phrases import escape_control_chars, render_local_time
+from dynamo.text.phrases import render_local_time
 
 
 @click.command()
@@ -66,13 +67,13 @@ def command(session: Session, place: str, seconds: int, upload: bool, **options:
         if "public_url" not in fields:
             warn_if_internal(link.url, "give their URL with --node")
         if link.warning:
-            warn(escape_control_chars(link.warning))
+            warn(t"{link.warning}")
         if link.until is None:
             click.echo("The URL is valid as long as `access` is open.", err=True)
             if "content_type" in fields or "max_bytes" in fields:
                 warn("Without access keys, the URL is not signed. Anyone can remove its limits.")
         else:
             expiry = render_local_time(link.until, session.timing.wall())
-            click.echo(f"The URL is valid until {expiry}.", err=True)
+            print_message(t"The URL is valid until {expiry}.")
     if not upload and not is_file(client, file):
-        click.echo(f"Warning: {file} does not exist yet, so the URL returns an error.", err=True)
+        print_message(t"Warning: {file} does not exist yet, so the URL returns an error.")

@@ -7,6 +7,7 @@ import click
 
 from dynamo import api
 from dynamo.cli.support.session import Session
+from dynamo.cli.support.terminal import print_message
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.login import (
     Login,
@@ -70,11 +71,9 @@ def command(ctx: click.Context, url: str | None, ca: str | None, forget: bool) -
         authority,
     )
     if {previous_login.key, previous_login.admin_token} - {"", login.key, login.admin_token}:
-        click.echo(
-            f"The previous login for {previous_login.node} is now in {back_up_login()}.", err=True
-        )
+        print_message(t"The previous login for {previous_login.node} is now in {back_up_login()}.")
     store_login(login)
-    click.echo(f"Stored in {login_file()}. Commands now connect to {node}.", err=True)
+    print_message(t"Stored in {login_file()}. Commands now connect to {node}.")
     if login.admin_token and not new_login.admin_token and _is_observer(session, new_login):
         click.echo(
             "The admin token stays stored, and commands such as `dynamo status` prefer it. To use "
@@ -131,7 +130,7 @@ def _verify_credentials(session: Session, login: Login) -> None:
         if not single_login.has_credentials:
             continue
         if not single_login.credentials(login.node, route.path):
-            raise Failure(f"The secret would be sent unencrypted to {login.node}. Use https.")
+            raise Failure(t"The secret would be sent unencrypted to {login.node}. Use https.")
         client = NodeClient(NodeList(login.node, None), session.timing, single_login)
         try:
             client.request(route.method, route.path)

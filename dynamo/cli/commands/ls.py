@@ -18,10 +18,11 @@ from dynamo.cli.support.path_arguments import (
     parse_path,
 )
 from dynamo.cli.support.session import Session, with_cluster
+from dynamo.cli.support.terminal import say
 from dynamo.client.calls import Answer
 from dynamo.client.failure import Failure
 from dynamo.client.paths import StoredPath, list_pages
-from dynamo.text.phrases import escape_control_chars, format_count, render_local_time, render_size
+from dynamo.text.phrases import format_count, render_local_time, render_size
 
 
 @click.command()
@@ -83,4 +84,4 @@ def _print_page(session: Session, response: Answer[FilePageJson], folder: Stored
         )
         sibling_count = entry.versions if entry else 0
         note = f"  ({format_count(sibling_count, 'sibling')})" if sibling_count > 1 else ""
-        click.echo(f"{details:29}  {escape_control_chars(key[prefix_length:])}{note}")
+        say(t"{details:29}  {key[prefix_length:]}{note}")

@@ -134,8 +134,8 @@ def command(
             _migrate(session, MigrationRun(context, buckets), choices)
         except sqlite3.Error as error:
             raise Failure(
-                f"The listings cannot be sorted in a temporary file ({error}). Set TMPDIR to a "
-                "folder with free space."
+                t"The listings cannot be sorted in a temporary file ({error:lines}). Set TMPDIR to a "
+                t"folder with free space."
             ) from None
 
 
@@ -195,7 +195,8 @@ def _ask_for_consents(keys: list[PlannedKey], choices: _Choices) -> list[Consent
                 if planned.consent == consent:
                     print_message(f"{planned.key.id}: {planned.reason}")
             question = "Add the root key?" if consent == "root" else "Add these keys?"
-            consents += [consent] * click.confirm(question, err=True)
+            if click.confirm(question, err=True):
+                consents.append(consent)
     return consents
 
 
@@ -210,15 +211,15 @@ def _abandon(
     if (other_names := set(names) - set(unfinished_names)) or not unfinished_names:
         subject = f" of {escape_control_chars(format_names(other_names))}" if names else ""
         raise Failure(
-            f"There is no unfinished migration{subject}{url and f' from {url}'}.", EXIT_NOT_FOUND
+            t"There is no unfinished migration{subject}{url and f' from {url}'}.", EXIT_NOT_FOUND
         )
     chosen_names = sorted(set(names) or unfinished_names)
     listed_names = escape_control_chars(format_names(chosen_names))
     if not choices.dry_run:
         confirm(
-            f"The migration of {listed_names} ends, and cannot be resumed. The files that were "
-            "copied stay, with their locks, and clients can change them. Lifecycle rules, "
-            "webhooks, quotas, public access and keys are not copied. Continue?",
+            t"The migration of {listed_names} ends, and cannot be resumed. The files that were "
+            t"copied stay, with their locks, and clients can change them. Lifecycle rules, "
+            t"webhooks, quotas, public access and keys are not copied. Continue?",
             choices.yes,
         )
         for name in chosen_names:
@@ -235,7 +236,7 @@ def _parse_url(text: str | None) -> TargetUrl:
     try:
         url = parse_url(text)
     except ValueError as error:
-        raise Failure(f"The URL {error}.", EXIT_USAGE) from None
+        raise Failure(t"The URL {error:lines}.", EXIT_USAGE) from None
     if url.path != "/":
         message = f"The URL must have no path. Name buckets after it: {url.origin} BUCKET"
         raise Failure(message, EXIT_USAGE)

@@ -47,7 +47,7 @@ from dynamo.cli.support.option_types import SECONDS
 from dynamo.cli.support.originals import Originals
 from dynamo.cli.support.path_arguments import BUCKET_NAME, STORED_PATH, parse_path
 from dynamo.cli.support.session import Session, confirm, warn, with_cluster, with_yes_option
-from dynamo.cli.support.terminal import ProgressBar, print_table, print_text
+from dynamo.cli.support.terminal import ProgressBar, print_table, print_text, say
 from dynamo.client.failure import EXIT_DENIED, EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.features.deliveries.rules.names import make_target_name
@@ -148,7 +148,7 @@ def add(
         message += " The target bucket is unversioned, so only current versions are copied."
     if new_mirror.id not in old_mirrors:
         message += _describe_target_only(new_mirror, _sample_differences(client, new_mirror) or [])
-    session.report_result(response, f"{message} `dynamo mirror ls` shows the progress.")
+    session.report_result(response, t"{message:lines} `dynamo mirror ls` shows the progress.")
 
 
 def _format_delete_policy(mirror: Mirror) -> str:
@@ -165,7 +165,7 @@ def _add_remote(client: NodeClient, remote: NewRemote, only_for: str) -> str:
     except Failure as failure:
         if failure.subject == "key_id" and not remote.key_id:
             advice = f"Set {KEY_VARIABLE} to an access key for the target, as ID.SECRET."
-            raise Failure(f"{failure.message} {advice}") from None
+            raise Failure(t"{failure.message:lines} {advice}") from None
         raise
     return name
 
@@ -200,7 +200,7 @@ def _print_mirrors(mirrors: list[Mirror], states: list[DeliveryStatus], now: flo
     rows = [
         (
             *(mirror.id, f"{mirror.bucket}/{mirror.prefix}"),
-            (mirror.url or f"no remote {mirror.remote}") + " (off)" * (not mirror.enabled),
+            (mirror.url or f"no remote {mirror.remote}") + (" (off)" if not mirror.enabled else ""),
             *(_format_delete_policy(mirror), format_bandwidth(mirror.bytes_per_second)),
         )
         for mirror in mirrors
@@ -233,7 +233,7 @@ def remove(session: Session, bucket: str, mirror_id: str) -> None:
     has_mirrors = response.headers.get("X-Dynamo-Target-Has-Mirrors")
     if has_mirrors != "false":
         message += f" {_describe_other_direction(mirror, is_known=has_mirrors == 'true')}"
-    session.report_result(response, escape_control_chars(message))
+    session.report_result(response, t"{message}")
 
 
 def _describe_other_direction(mirror: Mirror, *, is_known: bool) -> str:
@@ -316,7 +316,7 @@ def verify(
     depth: Depth = "content" if content else "headers"
     for mirror in mirrors:
         if len(mirrors) > 1 and not session.as_json:
-            click.echo(escape_control_chars(f"Mirror {mirror.id}, {mirror.url}:"))
+            say(f"Mirror {mirror.id}, {mirror.url}:")
         if repair and (prompt := repair_prompt(session, client, mirror)):
             confirm(prompt, yes)
         for page in run_verification(session, client, mirror, depth, repair=repair):
@@ -356,7 +356,7 @@ def _recheck_warnings(
                 )
             )
         elif _has_unverifiable_gap(state):
-            warn(escape_control_chars(_describe_gap(mirror, state)))
+            warn(t"{_describe_gap(mirror, state)}")
     deadline = session.timing.now() + RECHECK_TIMEOUT_S
     while are_equal and any(s.held for s in map(states.get, map(_delivery_key, mirrors)) if s):
         if session.timing.now() >= deadline:
@@ -413,8 +413,8 @@ def wait(session: Session, bucket: str, timeout: float) -> None:
                 busy_at = timing.now()
             if reason and now - started_at >= timeout:
                 raise Failure(
-                    "Replication is still incomplete after "
-                    f"{render_duration(now - started_at)}. {reason}"
+                    t"Replication is still incomplete after "
+                    t"{render_duration(now - started_at)}. {reason}"
                 )
             bar.show(reason)
             timing.sleep(POLL_INTERVAL_S)
@@ -430,7 +430,7 @@ def _report_completion(
         if not mirror.enabled:
             message += f" {_format_subject(mirror)} is disabled, and was not waited for."
         elif has_only_gap(state := states[_delivery_key(mirror)]):
-            raise Failure(escape_control_chars(_describe_gap(mirror, state)))
+            raise Failure(t"{_describe_gap(mirror, state)}")
     is_enabled = any(mirror.enabled for mirror in mirrors)
     click.echo(
         escape_control_chars(message) if is_enabled else "All mirrors are disabled.", err=True
@@ -500,22 +500,20 @@ def _wait_reason(mirror: Mirror, state: DeliveryStatus | None) -> str:
     if state is None or state.state in ("unknown", "unserved"):
         return f"{subject} is not running."
     if state.held and not state.failing_since_ms:
-        raise Failure(escape_control_chars(f"{subject} needs a decision. {state.last_error}"))
+        raise Failure(t"{subject} needs a decision. {state.last_error}")
     if has_only_refused(state):
         count, examples = format_refused(state)
         message = f"{subject} cannot copy {count}: {examples}. {state.last_error}"
-        raise Failure(escape_control_chars(message))
+        raise Failure(t"{message}")
     if _is_blocked_by_damage(state):
-        raise Failure(
-            escape_control_chars(f"{subject} is blocked. {format_waiting_deletes(state)}")
-        )
+        raise Failure(t"{subject} is blocked. {format_waiting_deletes(state)}")
     if has_only_gap(state):
         return ""
     if state.state == "failing":
         return f"{subject} is failing: {state.last_error}"
     if state.state == "sending" and not (state.waiting or state.has_more):
         return f"{subject} is comparing source and target."
-    file_count = "at least " * state.has_more + format_count(state.waiting, "file")
+    file_count = ("at least " if state.has_more else "") + format_count(state.waiting, "file")
     return "" if state.state == "current" else f"{subject} has {file_count} to copy."
 
 
@@ -533,7 +531,7 @@ def _select_mirrors(client: NodeClient, bucket: str, mirror_id: str) -> list[Mir
     if is_partial:
         scope = f"the mirrors of {escape_control_chars(bucket)}" if bucket else "all mirrors"
         remedy = "Use" if bucket else "Name the bucket, or use"
-        raise Failure(f"Your key may not see {scope}. {remedy} the admin token.", EXIT_DENIED)
+        raise Failure(t"Your key may not see {scope}. {remedy} the admin token.", EXIT_DENIED)
     mirrors = [mirror for mirror in visible_mirrors if mirror_id in ("", mirror.id, mirror.remote)]
     if not mirrors:
         raise Failure("There is no such mirror. List them with `dynamo mirror ls`.", EXIT_NOT_FOUND)

@@ -11,7 +11,6 @@ from dynamo.cli.copying.sources import CopyPath
 from dynamo.cli.support.path_arguments import ANY_PATH
 from dynamo.cli.support.session import Session, with_cluster, with_yes_option
 from dynamo.client.failure import EXIT_USAGE, Failure
-from dynamo.text.phrases import escape_control_chars
 
 
 @click.command()
@@ -46,8 +45,8 @@ def _parse_stored_path(argument: str) -> CopyPath:
     path = parse_copy_path(argument)
     if isinstance(path, str):
         raise Failure(
-            f"{escape_control_chars(path)} is a local path, but mv works only within the store. "
-            "Write BUCKET/KEY, or use `dynamo cp`.",
+            t"{path} is a local path, but mv works only within the store. "
+            t"Write BUCKET/KEY, or use `dynamo cp`.",
             EXIT_USAGE,
         )
     return path

@@ -10,6 +10,7 @@ from dynamo.api.erasure_coding import OrphanEntry
 from dynamo.cli.support.command_aliases import AliasGroup
 from dynamo.cli.support.originals import Originals
 from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
+from dynamo.cli.support.terminal import print_message
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paging import follow_cursor
 from dynamo.text.phrases import escape_control_chars, format_count, render_size
@@ -37,7 +38,7 @@ def list_orphans(session: Session) -> None:
         version = f" (version {file.version_id})" if file.version_id else ""
         line = f"{render_size(file.size):>9}  {file.bucket}/{file.key}{version}"
         click.echo(json.dumps(original(file)) if session.as_json else escape_control_chars(line))
-    click.echo(f"Found {_summarize(files)}.", err=True)
+    print_message(t"Found {_summarize(files)}.")
 
 
 @command.command()
@@ -49,8 +50,8 @@ def discard(session: Session, yes: bool) -> None:
     pages = list(filter(None, _fetch_pages(client)))
     if pages:
         confirm(
-            f"This deletes {_summarize([file for page in pages for file in page])} for good. If a "
-            "missing volume or node returns with these files, they will be unreadable. Continue?",
+            t"This deletes {_summarize([file for page in pages for file in page])} for good. If a "
+            t"missing volume or node returns with these files, they will be unreadable. Continue?",
             yes,
         )
     count = 0

@@ -27,7 +27,7 @@ def pause(session: Session, duration: int) -> None:
     """Start no rebuild for TIME, such as 2h. The maximum is a week."""
     response = _set_pause(session, duration)
     until = render_local_time(response.value.until, session.timing.wall())
-    session.report_result(response, f"Automatic rebuilds are paused until {until}.")
+    session.report_result(response, t"Automatic rebuilds are paused until {until}.")
 
 
 @command.command()

@@ -16,7 +16,7 @@ from dynamo.cli.support.terminal import print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.login import read_ca
 from dynamo.text.keys import StoreKey, parse_store_credentials
-from dynamo.text.phrases import MISSING, escape_control_chars, render_names, render_size
+from dynamo.text.phrases import MISSING, render_names, render_size
 
 KEY_VARIABLE = "DYNAMO_REMOTE_KEY"
 _VARIABLES = (KEY_VARIABLE, "DYNAMO_REMOTE_SESSION_TOKEN")
@@ -60,7 +60,7 @@ def _read_key() -> StoreKey | None:
     try:
         key = parse_store_credentials(key_text)
     except ValueError as error:
-        raise Failure(f"{KEY_VARIABLE} {error}.", EXIT_USAGE) from None
+        raise Failure(t"{KEY_VARIABLE} {error:lines}.", EXIT_USAGE) from None
     if not "".join((*key, token)).isprintable():
         reason = (
             "The access key contains an invalid character, such as a line break. Copy it again."
@@ -94,7 +94,7 @@ def add(session: Session, name: str, url: str, **options: Any) -> None:
     body = make_remote_body(url, **options)
     response = session.client().call(api.mirrors.put_remote(name, body))
     session.report_result(
-        response, f"To mirror a bucket to this remote, run:  dynamo mirror add BUCKET {name}"
+        response, t"To mirror a bucket to this remote, run:  dynamo mirror add BUCKET {name}"
     )
 
 
@@ -128,12 +128,11 @@ def remove(session: Session, name: str, yes: bool) -> None:
     """Remove a remote and its access key. Replicated files are kept."""
     client = session.client()
     if all(remote.name != name for remote in client.call(api.mirrors.list_remotes()).value.remotes):
-        raise Failure(f"There is no remote {escape_control_chars(name)}.", EXIT_NOT_FOUND)
+        raise Failure(t"There is no remote {name}.", EXIT_NOT_FOUND)
     mirrors = client.call(api.mirrors.list_mirrors()).value.mirrors
     if buckets := sorted({mirror.bucket for mirror in mirrors if mirror.remote == name}):
         confirm(
-            f"The mirrors of {escape_control_chars(render_names(buckets))} will stop. Remove "
-            "the remote?",
+            t"The mirrors of {render_names(buckets)} will stop. Remove the remote?",
             yes,
         )
     client.call(api.mirrors.delete_remote(name))

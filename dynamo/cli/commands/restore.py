@@ -14,10 +14,10 @@ from dynamo.api.versions import RestoredJson, RestoreJson
 from dynamo.cli.support.option_types import warn_of_ambiguous_point
 from dynamo.cli.support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli.support.session import Session, with_cluster
-from dynamo.cli.support.terminal import ProgressBar
+from dynamo.cli.support.terminal import ProgressBar, print_message
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.paths import StoredPath
-from dynamo.text.phrases import escape_control_chars, format_count, render_local_time
+from dynamo.text.phrases import format_count, render_local_time
 from dynamo.text.timestamps import read_timestamp_range
 
 WARNINGS_MAX = 20
@@ -71,11 +71,11 @@ def command(
             report.add(page)
             bar.show(str(location), done=report.outcomes.total())
     if not report.outcomes:
-        raise Failure(f"No files or old versions were found in {location}.", EXIT_NOT_FOUND)
+        raise Failure(t"No files or old versions were found in {location}.", EXIT_NOT_FOUND)
     click.echo("\n".join(report.summarize()), err=True)
     if failed_count := report.outcomes["failed"]:
-        advice = " It is safe to run the command again." * bool(report.errors)
-        raise Failure(f"Not restored: {format_count(failed_count, 'file')}.{advice}")
+        advice = " It is safe to run the command again." if report.errors else ""
+        raise Failure(t"Not restored: {format_count(failed_count, 'file')}.{advice}")
 
 
 def _restore_pages(
@@ -88,7 +88,7 @@ def _restore_pages(
         if b'"no_such_file"' in response.body and response.status == 404:
             advice = "To restore a folder, end its name with a slash."
             raise Failure(
-                f"{location} does not exist and has no old versions. {advice}", EXIT_NOT_FOUND
+                t"{location} does not exist and has no old versions. {advice}", EXIT_NOT_FOUND
             )
         if response.status >= 400:
             raise _localize_error_times(client.make_failure(response), session.timing.wall())
@@ -138,14 +138,14 @@ class _RestoreReportPrinter:
                 click.echo(f"{_OUTCOME_VERBS[outcome]} {name}")
             if outcome == "failed" and file.code not in _GAP_CODES:
                 self.errors += 1
-                click.echo(f"{name}: {escape_control_chars(file.detail or '')}", err=True)
+                print_message(t"{name}: {file.detail or ''}")
             self._unrecoverable_count += outcome == "unchanged" and bool(file.code)
             is_gap = outcome == "failed" and file.code in _GAP_CODES
             gaps = [(file.code or "", file.detail or "")]
             for code, detail in gaps if is_gap else [(r.code, r.detail) for r in file.remarks]:
                 self._warning_counts[code] += 1
                 if self._warning_counts[code] <= WARNINGS_MAX and not self.is_quiet:
-                    click.echo(f"{name}: {escape_control_chars(detail)}", err=True)
+                    print_message(t"{name}: {detail}")
 
     def summarize(self) -> Iterator[str]:
         """Yield the summary lines."""
@@ -191,6 +191,6 @@ def to_rfc3339(text: str, now: float) -> str:
         first_ms, last_ms = read_timestamp_range(text, now, is_local=True)
         restore_point = datetime.fromtimestamp(first_ms / 1000, UTC)
     except (ValueError, OverflowError) as error:
-        raise Failure(f"--as-of {text[:60]!r} {error}.", EXIT_USAGE) from None
+        raise Failure(t"--as-of {text[:60]!r} {error:lines}.", EXIT_USAGE) from None
     warn_of_ambiguous_point(text)
     return restore_point.isoformat(timespec="seconds" if last_ms > first_ms else "milliseconds")

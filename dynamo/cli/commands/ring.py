@@ -15,7 +15,7 @@ from dynamo.cli.support.command_aliases import AliasGroup
 from dynamo.cli.support.completion import complete_member
 from dynamo.cli.support.roster import find_node, is_evicted, require_reachable
 from dynamo.cli.support.session import Session, confirm, warn, with_cluster, with_yes_option
-from dynamo.cli.support.terminal import ProgressBar
+from dynamo.cli.support.terminal import ProgressBar, print_message
 from dynamo.client.calls import NodeAnswer, quote_segment
 from dynamo.client.failure import EXIT_TEMPFAIL, EXIT_WARNING, Failure
 from dynamo.client.node_client import NodeClient
@@ -141,8 +141,8 @@ def remove_nodes(
         find_node(cluster, host)
     if evicted_hosts := [host for host in hosts if is_evicted(cluster, host)]:
         warn(
-            f"{render_names(evicted_hosts)} cannot rejoin afterwards, even with a write that "
-            "no other node has."
+            t"{render_names(evicted_hosts)} cannot rejoin afterwards, even with a write that "
+            t"no other node has."
         )
     _confirm_plan(session, "remove", hosts, force, yes, accept_loss=accept_loss)
     body = RemoveJson(name=hosts[0]) if len(hosts) == 1 else RemoveJson(names=hosts)
@@ -161,7 +161,7 @@ def cancel_leave(session: Session, name: str) -> None:
     """Cancel the decommissioning of a node."""
     member = _find_ring_node(session.client(), name)
     response = _send_leave(session, member, LeaveJson(cancel=True))
-    session.report_result(response, f"{escape_control_chars(name)} stays in the ring.")
+    session.report_result(response, t"{name} stays in the ring.")
 
 
 @command.command("accept-loss")
@@ -189,10 +189,8 @@ def _find_ring_node(client: NodeClient, name: str) -> MemberJson:
     node = find_node(cluster, name)
     if is_evicted(cluster, name):
         raise Failure(
-            escape_control_chars(
-                f"{name} is evicted, and has no data to hand over. If it should not return, run "
-                f"`dynamo ring remove {quote(name)}`."
-            )
+            t"{name} is evicted, and has no data to hand over. If it should not return, run "
+            t"`dynamo ring remove {quote(name)}`."
         )
     require_reachable(cluster, name)
     return node
@@ -213,12 +211,12 @@ def _confirm_plan(
     plan = session.client().call(api.ring.plan_change(query)).value
     # With --json, the node's own refusal is the output.
     if plan.missing_votes and not (session.as_json and yes and not plan.why_not):
-        raise Failure(escape_control_chars(plan.missing_votes), EXIT_TEMPFAIL)
+        raise Failure(t"{plan.missing_votes}", EXIT_TEMPFAIL)
     if plan.why_not and not force:
         raise Failure(_reword_error_for_cli(plan.why_not))
     click.echo(_describe_plan(action, hosts, plan), err=True)
     for sentence in describe_hold(session.client()):
-        click.echo(escape_control_chars(sentence), err=True)
+        print_message(sentence)
     if action == "leave" and not (force or plan.fragments_fit):
         raise Failure(
             "The erasure-coded files would not fit. Add a node or a disk first, or use --force."
@@ -228,10 +226,10 @@ def _confirm_plan(
             ("was", "it", "its") if len(hosts) == 1 else ("were", "them", "their")
         )
         raise Failure(
-            f"{render_names(hosts)} {verb} not removed. Try to start {pronoun} again first. "
-            f"Only if {possessive} disks are permanently lost, use --accept-loss."
+            t"{render_names(hosts)} {verb} not removed. Try to start {pronoun} again first. "
+            t"Only if {possessive} disks are permanently lost, use --accept-loss."
         )
-    confirm(f"{action.capitalize()} {render_names(hosts)}?", yes)
+    confirm(t"{action.capitalize()} {render_names(hosts)}?", yes)
 
 
 def _describe_plan(action: str, hosts: Sequence[str], plan: PlanJson) -> str:
@@ -312,8 +310,8 @@ def _follow_departure(
                     waits_for = change.waits_for if change.missing else [pause]
                     reasons = "\n".join(map(escape_control_chars, waits_for))
                     raise Failure(
-                        f"{subject} not left the ring yet. The change is blocked and "
-                        f"will resume automatically.\n{reasons}",
+                        t"{subject} not left the ring yet. The change is blocked and "
+                        t"will resume automatically.\n{reasons:lines}",
                         EXIT_WARNING,
                     )
                 remaining = change.partitions_left
@@ -329,12 +327,10 @@ def _follow_departure(
                 )
                 session.timing.sleep(POLL_S)
     except KeyboardInterrupt:
-        click.echo(f"The change continues in the background. {advice}", err=True)
+        print_message(t"The change continues in the background. {advice}")
         raise
-    click.echo(f"{subject} left the ring.", err=True)
+    print_message(t"{subject} left the ring.")
     if pause := describe_paused_transfers(cluster):
         warn(pause)
     if fragments := describe_pending_fragments(fetch_codes(client), with_reason=False):
-        click.echo(
-            f"{escape_control_chars(fragments)} `dynamo wait` returns when that is done.", err=True
-        )
+        print_message(t"{fragments} `dynamo wait` returns when that is done.")

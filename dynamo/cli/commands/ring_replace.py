@@ -15,8 +15,10 @@ from dynamo.cli.health import processes_of
 from dynamo.cli.support.completion import complete_member
 from dynamo.cli.support.roster import describe_absence, find_node, is_running
 from dynamo.cli.support.session import Session, warn, with_cluster
+from dynamo.cli.support.terminal import say
 from dynamo.client.failure import Failure
-from dynamo.text.phrases import escape_control_chars, render_names, render_size
+from dynamo.text.phrases import render_names, render_size
+lazy from dynamo.config.yaml_text import format_value
 
 SEEDS_MAX = 3
 LINE_CHARS = 98
@@ -35,13 +37,13 @@ def replace(session: Session, name: str) -> None:
         session.print_response(response)
         return
     if is_running(member):
-        raise Failure(escape_control_chars(_explain_refusal(member, cluster)))
+        raise Failure(t"{_explain_refusal(member, cluster)}")
     if name in cluster.mismatched:
-        warn(f"{describe_absence(cluster, name)} With the right one, it needs no replacement.")
+        warn(t"{describe_absence(cluster, name)} With the right one, it needs no replacement.")
     plan = client.fetch_or_none(api.ring.plan_change({"remove": name, "limit": 1}), (404, 503))
     for warning in plan_warnings(plan) if plan else ():
         if plan and warning != plan.shortage:  # The replacement takes the data, not the others.
-            click.echo(f"{escape_control_chars(warning)}\n")
+            say(t"{warning}\n")
     _print_replacement(member, cluster, client.call(api.maintenance.get_shared_settings()).value)
 
 
@@ -80,8 +82,6 @@ def _format_config_file(
     member: MemberJson, cluster: ClusterJson, shared_settings: Mapping[str, Any]
 ) -> str:
     """Return the indented configuration file of a member's replacement."""
-    from dynamo.config.yaml_text import format_value  # Imported lazily to keep startup fast.
-
     model = member if member.api else cluster.members[0]
     listeners = {"api": model.api, "cluster": model.cluster, "s3": model.s3}
     seeds = [peer.cluster for peer in cluster.members if peer.liveness == "alive"]
@@ -133,9 +133,8 @@ def _print_replacement(member: MemberJson, cluster: ClusterJson, settings: Share
     size = _estimate_share(member, cluster)
     amount = f", about {render_size(size)}" if size else ""
     last_step = f"{_describe_withheld_settings(settings.withheld)}Then run this on the new machine:"
-    click.echo(
-        f"""\
-An empty node of the same name takes the place of {escape_control_chars(member.name)}. \
+    say(t"""\
+An empty node of the same name takes the place of {member.name}. \
 It gets its data from the
 others{amount}. Files of which no other node has a replica are lost
 then, such as those of buckets with n=1. If the old disk still works, move its data_dir to the new
@@ -148,15 +147,14 @@ command for the new machine. Add this to it:
 
 Otherwise save this on the new machine as node.yaml, with its address in place of ADDRESS:
 
-{_format_config_file(member, cluster, settings.values)}
+{_format_config_file(member, cluster, settings.values):lines}
 
 {fill(last_step, LINE_CHARS, break_on_hyphens=False)}
 
     twistd -n dynamo --conf node.yaml
 
 Once `dynamo status` shows the node as up, `dynamo wait` returns when it has recovered its data.
-If its address is new, update cluster.seeds on the nodes that list the old one, and any balancer."""
-    )
+If its address is new, update cluster.seeds on the nodes that list the old one, and any balancer.""")
 
 
 SUBCOMMANDS = (replace,)

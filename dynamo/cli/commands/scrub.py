@@ -23,7 +23,7 @@ from dynamo.cli.support.roster import (
     list_active_processes,
 )
 from dynamo.cli.support.session import Session, with_cluster
-from dynamo.cli.support.terminal import ProgressBar
+from dynamo.cli.support.terminal import ProgressBar, print_message, say
 from dynamo.cli.support.threads import run_in_threads
 from dynamo.client.failure import (
     EXIT_CRITICAL,
@@ -34,7 +34,7 @@ from dynamo.client.failure import (
 )
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paging import follow_cursor
-from dynamo.text.phrases import escape_control_chars, format_count, render_size
+from dynamo.text.phrases import format_count, render_size
 
 
 class _File(msgspec.Struct):
@@ -126,7 +126,7 @@ def _list_members(client: NodeClient, name: str | None) -> list[str]:
         nodes = [node for node in cluster.members if node.name == name]
         return [process for node in nodes for process in list_active_processes(node)] or processes
     for node in list_absent_evicted(cluster):
-        click.echo(f"{describe_absence(cluster, node.name)} It is skipped.", err=True)
+        print_message(t"{describe_absence(cluster, node.name)} It is skipped.")
     return [process for node in cluster.members for process in list_active_processes(node)]
 
 
@@ -225,19 +225,17 @@ def _exit_status(result: _Result) -> int:
 
 def _print_result(result: _Result) -> None:
     for file in result.files:
-        click.echo(escape_control_chars(_describe_file(file)))
+        say(_describe_file(file))
     for table in result.tables:
         advice = "If the next scrub reports this again, replace that disk."
         if table.table == "aside":
             advice = "Export its set-aside files with `dynamo aside export`, and discard them."
-        click.echo(
-            escape_control_chars(
-                f"{table.member} has {format_count(table.corrupt_rows, 'corrupt row')} in "
-                f"table {table.table}. {advice}"
-            )
+        say(
+            f"{table.member} has {format_count(table.corrupt_rows, 'corrupt row')} in "
+            f"table {table.table}. {advice}"
         )
     for member, reason in result.unverified.items():
-        click.echo(escape_control_chars(f"{member} was not fully verified. {reason}"))
+        say(f"{member} was not fully verified. {reason}")
     states = Counter(file.state for file in result.files)
     counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
     click.echo(
@@ -245,13 +243,9 @@ def _print_result(result: _Result) -> None:
         f"Damaged files: {counts or 'none'}."
     )
     if redundancy := result.redundancy:
-        click.echo(
-            escape_control_chars(
-                " ".join([f"Redundancy: {redundancy.state}.", *redundancy.reasons])
-            )
-        )
+        say(" ".join([f"Redundancy: {redundancy.state}.", *redundancy.reasons]))
     for loss in result.losses:
-        click.echo(f"{escape_control_chars(loss)} No scrub can list them. See `dynamo doctor`.")
+        say(t"{loss} No scrub can list them. See `dynamo doctor`.")
     for state, advice in _ADVICE.items():
         if state in states:
             click.echo(advice)

@@ -8,9 +8,11 @@ from dynamo.cli.support.command_aliases import AliasGroup
 from dynamo.cli.support.option_types import SECONDS
 from dynamo.cli.support.roster import describe_absence, list_absent_evicted
 from dynamo.cli.support.session import Session, confirm, warn, with_cluster, with_yes_option
+from dynamo.cli.support.terminal import print_message
 from dynamo.client.failure import Failure
 from dynamo.client.login import read_login, store_login
 from dynamo.text.phrases import escape_control_chars, render_names
+lazy from dynamo.config.client_certificates import filter_external_ca_pems
 
 POLL_S = 0.25
 _STEPS = {1: "receive the new secret", 2: "use it", 3: "reject the old secret"}
@@ -41,7 +43,7 @@ def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool
     if client.call(api.secret.get_secret_change()).value.step in (0, 3):
         cluster = client.fetch_cluster().value
         for node in list_absent_evicted(cluster):
-            warn(f"{describe_absence(cluster, node.name)} It will not get the new secret.")
+            warn(t"{describe_absence(cluster, node.name)} It will not get the new secret.")
         confirm(
             "Rotate the cluster secret? Each node will store the new one in its data directory, "
             "next to the encrypted files. New nodes will need it to join.",
@@ -56,7 +58,7 @@ def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool
     while True:
         state = response.value
         for step in range(printed_step + 1, state.step + 1):
-            click.echo(f"Step {step} of 3: the nodes {_STEPS[step]}.", err=True)
+            print_message(t"Step {step} of 3: the nodes {_STEPS[step]}.")
         printed_step = max(printed_step, state.step)
         if state.step == 3 and not state.waits_for:
             break
@@ -67,8 +69,8 @@ def rotate(session: Session, without: tuple[str, ...], timeout: float, yes: bool
     session.report_result(response, explain_completion(state))
     if state.without and not state.is_withheld:
         raise Failure(
-            f"{escape_control_chars(render_names(state.without))} may have the new secret, "
-            "because this rotation stored it in the cluster. Run the command again."
+            t"{render_names(state.without)} may have the new secret, "
+            t"because this rotation stored it in the cluster. Run the command again."
         )
 
 
@@ -145,13 +147,11 @@ def drop_ca(session: Session, yes: bool) -> None:
         store_login(saved_login._replace(ca=saved_login.ca + ca))
     client.call(api.secret.drop_former_ca())
     if is_saved_ca:
-        # Imported lazily, so that help starts without the cryptography package.
-        from dynamo.config.client_certificates import filter_external_ca_pems
-
         store_login(
             saved_login._replace(ca=filter_external_ca_pems(saved_login.ca.encode()).decode() + ca)
         )
     click.echo(ca, nl=False)
     click.echo(
-        "This is the new secrets/ca.pem." + " Your login was updated." * is_saved_ca, err=True
+        "This is the new secrets/ca.pem." + (" Your login was updated." if is_saved_ca else ""),
+        err=True,
     )

@@ -3,7 +3,6 @@
 import os
 import socket
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -16,9 +15,8 @@ from dynamo.client.node_client import NodeClient
 from dynamo.client.node_list import NodeList
 from dynamo.common.paths import exists, is_dir
 from dynamo.runtime.systemd_service import add_service_variables
-
-if TYPE_CHECKING:
-    from dynamo.config import Config
+lazy from dynamo.config import Config, ConfigError, load
+lazy from dynamo.config.secret_folder import SecretFolder, new_secret
 
 LOAD_TIMEOUT_S = 30.0
 """How long to wait for the node to load the token from its file."""
@@ -48,8 +46,6 @@ def rotate(session: Session, conf: str | None, yes: bool) -> None:
     If the token is lost, run this with --conf on any node's machine, as the user that runs the
     node.
     """
-    from dynamo.config.secret_folder import new_secret
-
     if conf is None:
         _require_token(session)
     confirm("Replace the admin token? The old one will stop working.", yes)
@@ -70,7 +66,7 @@ def _require_token(session: Session) -> None:
         if failure.exit_code != EXIT_DENIED:
             raise
         advice = "If the token is lost, run `dynamo token rotate --conf FILE` on any node."
-        raise Failure(f"{failure.message} {advice}", EXIT_DENIED) from None
+        raise Failure(t"{failure.message:lines} {advice}", EXIT_DENIED) from None
 
 
 def _send_token(session: Session, token: str) -> None:
@@ -82,29 +78,26 @@ def _send_token(session: Session, token: str) -> None:
             session, session.login._replace(node=session.nodes.current_url), token
         ):
             advice = "Keep both tokens until you know which one works with `dynamo status`."
-            raise Failure(f"{failure.message} {advice}", failure.exit_code) from None
+            raise Failure(t"{failure.message:lines} {advice}", failure.exit_code) from None
 
 
 def _write_token_file(session: Session, conf: str, token: str) -> None:
     """Write the token to the node's `secrets/admin`, and wait until the node accepts it."""
-    from dynamo.config import ConfigError, load
-    from dynamo.config.secret_folder import SecretFolder
-
     environ = add_service_variables(conf, os.environ)
     try:
         config = load(conf, host_name=socket.gethostname(), environ=environ)
         folder = SecretFolder(config.node.data_dir)
         if not is_dir(folder.data_dir):
-            raise Failure(f"{folder.data_dir} does not exist, so the token was not replaced.")
+            raise Failure(t"{folder.data_dir} does not exist, so the token was not replaced.")
         folder.write("admin", f"{token}\n")
     except ConfigError as error:
-        raise Failure(f"The token was not replaced: {error}") from None
+        raise Failure(t"The token was not replaced: {error:lines}") from None
     deadline = session.timing.now() + LOAD_TIMEOUT_S
     while not _is_token_accepted(session, _local_login(config, folder.path / "ca.pem"), token):
         if session.timing.now() > deadline:
             raise Failure(
-                f"The token is in {folder.path / 'admin'}, but is not valid yet. It takes effect "
-                "once this node runs with `access: keys` and can reach a majority of the nodes."
+                t"The token is in {folder.path / 'admin'}, but is not valid yet. It takes effect "
+                t"once this node runs with `access: keys` and can reach a majority of the nodes."
             )
         session.timing.sleep(POLL_S)
 

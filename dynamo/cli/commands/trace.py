@@ -11,6 +11,7 @@ from dynamo.cli.support.option_types import SECONDS
 from dynamo.cli.support.originals import Originals
 from dynamo.cli.support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli.support.session import Session, with_cluster
+from dynamo.cli.support.terminal import print_message
 from dynamo.text.phrases import escape_control_chars, render_latency, render_local_time
 
 POLL_S = 1.0
@@ -50,7 +51,7 @@ def command(
         trace = client.call(api.traffic.trace_requests(query)).value
         if "past" not in query and not trace.requests:
             hint = "" if once else " Waiting for requests; press Ctrl-C to stop."
-            click.echo(f"No running or recent slow requests match.{hint}", err=True)
+            print_message(t"No running or recent slow requests match.{hint}")
         printer.print_traces(trace, is_first="past" not in query)
         if once:
             return
@@ -94,7 +95,7 @@ class _TracePrinter:
         if trace.cut:
             remarks.add("There are too many requests, so the fastest are omitted. Try --slower.")
         for remark in sorted(remarks - self._remarks):
-            click.echo(escape_control_chars(remark), err=True)
+            print_message(remark)
         self._remarks = remarks
 
     def _format_line(self, request: TracedRequest) -> str:

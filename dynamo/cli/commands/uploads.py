@@ -10,7 +10,7 @@ from dynamo.cli.support.command_aliases import AliasGroup
 from dynamo.cli.support.option_types import RETENTION
 from dynamo.cli.support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
-from dynamo.cli.support.terminal import print_table
+from dynamo.cli.support.terminal import print_message, print_table
 from dynamo.cli.unfinished_uploads import find_uploads, measure_upload
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.text.phrases import format_count, render_local_time, render_names, render_size
@@ -44,7 +44,7 @@ def list_uploads(session: Session, place: str) -> None:
     if rows:
         print_table(("FILE", "STARTED", "STORED", "ID"), rows, right="STORED", wrapped="FILE")
     elif not session.as_json:
-        click.echo(f"{path} has no unfinished uploads.", err=True)
+        print_message(t"{path} has no unfinished uploads.")
 
 
 @command.command("rm")
@@ -66,7 +66,7 @@ def remove_uploads(
     path = parse_path(place)
     uploads = [upload for upload in find_uploads(client, path) if upload_id in (None, upload.id)]
     if upload_id is not None and not uploads:
-        raise Failure(f"{path} has no unfinished upload {upload_id!r}.", EXIT_NOT_FOUND)
+        raise Failure(t"{path} has no unfinished upload {upload_id!r}.", EXIT_NOT_FOUND)
     if older_than is not None:
         cutoff = session.timing.wall() - older_than
         uploads = [
@@ -77,11 +77,11 @@ def remove_uploads(
     count = format_count(len(uploads), "unfinished upload")
     if uploads:
         names = render_names(sorted({str(upload.file) for upload in uploads}))
-        confirm(f"Remove {count} of {names}, even if still running?", yes)
+        confirm(t"Remove {count} of {names}, even if still running?", yes)
     for upload in uploads:
         try:
             client.call(api.uploads.delete_upload(*upload.file, {"upload": upload.id}))
         except Failure as failure:
             if failure.code != "no_such_upload":
                 raise
-    click.echo(f"Removed: {count}.", err=True)
+    print_message(t"Removed: {count}.")

@@ -11,14 +11,13 @@ from dynamo.api.route import Call
 from dynamo.api.versions import DeletedPageJson, VersionJson, VersionPageJson
 from dynamo.cli.support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli.support.session import Session, with_cluster
-from dynamo.cli.support.terminal import print_table
+from dynamo.cli.support.terminal import print_message, print_table
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import SIBLING_STATUSES, NodeClient
 from dynamo.client.paging import paginate
 from dynamo.client.paths import StoredPath, list_siblings
 from dynamo.text.phrases import (
     MISSING,
-    escape_control_chars,
     format_access_key,
     render_local_time,
     render_size,
@@ -64,11 +63,10 @@ def command(session: Session, file: str) -> None:
         if (versioning := pages[0].versioning) != "on":
             _print_siblings(client, stored_path, now)
     if versioning != "on":
-        click.echo(
-            f"Versioning is {versioning}, so changes leave no old versions. "
-            f"`dynamo bucket set {escape_control_chars(stored_path.bucket)} --versioning on` "
-            "switches it on.",
-            err=True,
+        print_message(
+            t"Versioning is {versioning}, so changes leave no old versions. "
+            t"`dynamo bucket set {stored_path.bucket} --versioning on` "
+            t"switches it on."
         )
 
 
@@ -108,7 +106,7 @@ def _fetch_pages[R: (VersionPageJson, DeletedPageJson)](session: Session, call: 
 
 def _explain_absence() -> Failure:
     advice = "To list the deleted files in a folder, end its name with a slash."
-    return Failure(f"There is no such file, and it has no old versions. {advice}", EXIT_NOT_FOUND)
+    return Failure(t"There is no such file, and it has no old versions. {advice}", EXIT_NOT_FOUND)
 
 
 def _format_row(version: VersionJson, now: float, shares_second: bool) -> tuple[str, ...]:
@@ -130,7 +128,7 @@ def _print_deleted(folder: StoredPath, pages: list[DeletedPageJson], now: float)
         full_rows = [(f"{folder.bucket}/{key}", *columns) for key, *columns in rows]
         print_table(("NAME", "DELETED", "BY"), full_rows)
     else:
-        click.echo(f"There are no restorable files directly in {folder}.", err=True)
+        print_message(t"There are no restorable files directly in {folder}.")
 
 
 def format_author(author: Author | None) -> str:

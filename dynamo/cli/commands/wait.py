@@ -6,7 +6,7 @@ from dynamo.cli.health import check_cluster
 from dynamo.cli.support.option_types import SECONDS
 from dynamo.cli.support.roster import describe_absence, list_absent_evicted
 from dynamo.cli.support.session import Session, with_cluster
-from dynamo.cli.support.terminal import ProgressBar
+from dynamo.cli.support.terminal import ProgressBar, print_message
 from dynamo.client.failure import Failure
 from dynamo.client.node_list import display_url
 from dynamo.text.phrases import escape_control_chars, render_duration
@@ -52,8 +52,8 @@ def command(session: Session, timeout: float) -> None:
                 break
             if now - started_at >= timeout:
                 raise Failure(
-                    f"The cluster is not healthy after {render_duration(now - started_at)}. "
-                    f"{wait_reason}"
+                    t"The cluster is not healthy after {render_duration(now - started_at)}. "
+                    t"{wait_reason}"
                 )
             bar.show(wait_reason)
             if (
@@ -69,9 +69,8 @@ def command(session: Session, timeout: float) -> None:
         session.print_response(response)
     if not session.nodes.has_seed_responded:
         node_name = escape_control_chars(response.value.node)
-        click.echo(
-            f"{display_url(session.login.node)} is not responding. Asked {node_name} instead.",
-            err=True,
+        print_message(
+            t"{display_url(session.login.node)} is not responding. Asked {node_name} instead."
         )
     evicted_nodes = list_absent_evicted(response.value)
     has_absent_node = evicted_nodes or not session.nodes.has_seed_responded
@@ -79,6 +78,6 @@ def command(session: Session, timeout: float) -> None:
     for node in evicted_nodes:
         click.echo(describe_absence(response.value, node.name), err=True)
     if caveats:
-        click.echo(escape_control_chars(" ".join([f"{subject} are up.", *caveats])), err=True)
+        print_message(" ".join([f"{subject} are up.", *caveats]))
     elif not session.as_json:
-        click.echo(f"{subject} are healthy.", err=True)
+        print_message(t"{subject} are healthy.")

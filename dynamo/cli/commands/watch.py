@@ -4,19 +4,17 @@ import json
 from collections import deque
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import click
 
 from dynamo import api
 from dynamo.api.events import NoticeJson
 from dynamo.cli.support.session import Session, with_cluster
+from dynamo.cli.support.terminal import say
 from dynamo.client.calls import decode_reply
 from dynamo.client.node_client import read_all
-from dynamo.text.phrases import escape_control_chars, render_local_time
-
-if TYPE_CHECKING:
-    from dynamo.client.transport import StreamedResponse
+from dynamo.text.phrases import render_local_time
+lazy from dynamo.client.transport import StreamedResponse
 
 INITIAL_EVENTS = 10
 IDLE_TIMEOUT_S = 40.0
@@ -87,4 +85,4 @@ def _print_event(session: Session, event: bytes, printed_events: deque[bytes]) -
         return
     notice = decode_reply(event, NoticeJson)
     event_time = render_local_time(notice.at, session.timing.wall(), with_seconds=True)
-    click.echo(f"{event_time}  {escape_control_chars(notice.text)}")
+    say(t"{event_time}  {notice.text}")

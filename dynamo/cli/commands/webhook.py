@@ -94,7 +94,9 @@ def add(
     rule = NewRuleJson(name, source.key, suffix, [only] if only else None)
     response = client.call(api.webhooks.add_webhook_rule(source.bucket, rule))
     message = f"The webhook {name} now receives events for {source}."
-    session.report_result(response, f"{message} `dynamo webhook ls` shows the delivery status.")
+    session.report_result(
+        response, t"{message:lines} `dynamo webhook ls` shows the delivery status."
+    )
 
 
 @command.command("ls")
@@ -156,18 +158,13 @@ def remove(session: Session, bucket: str, name: str, yes: bool) -> None:
             escape_control_chars(f"{bucket} has no webhook {name}".strip() + "."), EXIT_NOT_FOUND
         )
     if not name and len(used_names) > 1:
-        raise Failure(
-            f"{escape_control_chars(bucket)} has several webhooks: "
-            f"{render_names(used_names)}. Name one."
-        )
+        raise Failure(t"{bucket} has several webhooks: {render_names(used_names)}. Name one.")
     name = name or used_names[0]
     states = fetch_deliveries(client, bucket, "webhook")
     if any(state.target == name and state.state != "current" for state in states):
-        confirm(f"Any undelivered events for {name} will be discarded. Remove the webhook?", yes)
+        confirm(t"Any undelivered events for {name} will be discarded. Remove the webhook?", yes)
     response = client.call(api.webhooks.remove_webhook_rules(bucket, name))
-    session.report_result(
-        response, f"{name} no longer receives events for {escape_control_chars(bucket)}."
-    )
+    session.report_result(response, t"{name} no longer receives events for {bucket}.")
 
 
 @command.command("allow")
@@ -199,12 +196,11 @@ def forget(session: Session, name: str, yes: bool) -> None:
     if all(
         webhook.name != name for webhook in client.call(api.webhooks.list_webhooks()).value.webhooks
     ):
-        raise Failure(f"There is no webhook {escape_control_chars(name)}.", EXIT_NOT_FOUND)
+        raise Failure(t"There is no webhook {name}.", EXIT_NOT_FOUND)
     states = fetch_deliveries(client, "", "webhook")
     if buckets := sorted({state.bucket for state in states if state.target == name}):
         confirm(
-            f"Event delivery for {escape_control_chars(render_names(buckets))} will stop. "
-            "Delete the webhook?",
+            t"Event delivery for {render_names(buckets)} will stop. Delete the webhook?",
             yes,
         )
     client.call(api.webhooks.delete_webhook(name))

@@ -39,9 +39,9 @@ def command(session: Session, file: str) -> None:
         unreachable_nodes = [replica.name for replica in replicas if replica.error]
         if unreachable_nodes and not is_deleted:
             raise Failure(
-                f"No reachable node has {path}. It may be on "
-                f"{render_names(unreachable_nodes)}, which "
-                f"{'does' if len(unreachable_nodes) == 1 else 'do'} not respond.",
+                t"No reachable node has {path}. It may be on "
+                t"{render_names(unreachable_nodes)}, which "
+                t"{'does' if len(unreachable_nodes) == 1 else 'do'} not respond.",
                 EXIT_TEMPFAIL,
             )
         raise Failure(
@@ -51,8 +51,8 @@ def command(session: Session, file: str) -> None:
         _print_placement(session, path, placement)
     if placement.state == "lost":
         raise Failure(
-            f"{path} is lost: too few intact replicas or fragments are left. Run `dynamo doctor` "
-            "for recovery steps.",
+            t"{path} is lost: too few intact replicas or fragments are left. Run `dynamo doctor` "
+            t"for recovery steps.",
             EXIT_CRITICAL,
         )
 

@@ -27,7 +27,6 @@ from dynamo.client.stored_copy import StoredCopy
 from dynamo.client.upload import Uploader
 from dynamo.client.upload_source import ProgressCallback
 from dynamo.common.paths import lexists
-from dynamo.text.phrases import escape_control_chars
 
 _IF_ABSENT = {"If-None-Match": "*"}
 
@@ -125,7 +124,7 @@ class CopyJob(Job):
         read = api.files.get_object(*target, MAJORITY_READ)
         response = self._client.call(read, headers=_IF_ABSENT, accept=(404,))
         if response.status != 404:
-            raise Failure(f"{target} exists.", code="file_exists")
+            raise Failure(t"{target} exists.", code="file_exists")
         # With this context, a file that appears meanwhile becomes a sibling.
         context = response.headers["X-Dynamo-Context"]
         return {"X-Dynamo-Context": context} if context else {}
@@ -145,7 +144,7 @@ class CopyJob(Job):
         copy = StoredCopy(self._uploader, source, target, self._options.version)
         response = copy.rewrite(on_progress) if source == item.target else copy.run(on_progress)
         for warning in copy.warnings:
-            warn(f"{item.target}: {escape_control_chars(warning)}")
+            warn(t"{item.target}: {warning}")
         return response
 
     def _download(self, source: StoredPath, name: str, on_progress: ProgressCallback) -> None:

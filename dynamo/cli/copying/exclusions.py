@@ -78,13 +78,13 @@ class Exclusions:
         _advance_until(files, self._is_each_pattern_used)
         for pattern in self._patterns:
             if pattern.is_foreign and self._is_unused(pattern):
-                raise Failure(f"{_explain_syntax(pattern)} Nothing was changed.", EXIT_USAGE)
+                raise Failure(t"{_explain_syntax(pattern)} Nothing was changed.", EXIT_USAGE)
         if self._only_source_matches:
             pattern = min(self._only_source_matches, key=attrgetter("text"))
             raise Failure(
-                f"{_quote(pattern)} matches nothing inside {self._only_source_matches[pattern]}, "
-                "but names that folder, which is the only source. Nothing was changed. If the "
-                "whole folder is meant to go, repeat the command without this pattern.",
+                t"{_quote(pattern)} matches nothing inside {self._only_source_matches[pattern]}, "
+                t"but names that folder, which is the only source. Nothing was changed. If the "
+                t"whole folder is meant to go, repeat the command without this pattern.",
                 EXIT_USAGE,
             )
         return [f"{_quote(p)} matches no file." for p in self._patterns if self._is_unused(p)]

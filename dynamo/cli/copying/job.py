@@ -48,9 +48,9 @@ class Job(ABC):
             return False
         if is_folder := plan.targets.is_named_like_folder(retries=plan.verb == "move"):
             warn(
-                f"The target {plan.target} names a file, but there is also a folder of that name. "
-                f"To {plan.verb} into the folder, write {shlex.quote(f'{plan.target}/')} with the "
-                "slash."
+                t"The target {plan.target} names a file, but there is also a folder of that name. "
+                t"To {plan.verb} into the folder, write {shlex.quote(f'{plan.target}/')} with the "
+                t"slash."
             )
         return is_folder
 
@@ -64,9 +64,11 @@ class Job(ABC):
         )
         yes = self._options.yes or self._options.dry_run
         if failure := targets.failure:
-            confirm_or_warn(f"The target cannot be checked for siblings. {failure.message}", yes)
+            confirm_or_warn(
+                t"The target cannot be checked for siblings. {failure.message:lines}", yes
+            )
         elif names:
-            confirm_or_warn(f"This overwrites all siblings of {render_names(names)}.", yes)
+            confirm_or_warn(t"This overwrites all siblings of {render_names(names)}.", yes)
 
     def _process_all(self) -> None:
         plan = self._plan

@@ -5,9 +5,8 @@ import shlex
 import stat
 import sys
 
-import click
-
 from dynamo.cli.support.session import warn
+from dynamo.cli.support.terminal import print_message
 from dynamo.client.calls import NodeAnswer
 from dynamo.client.multipart import UploadTarget
 from dynamo.client.upload import Uploader, UploadObserver
@@ -20,10 +19,9 @@ class UploadMessages(UploadObserver):
     part_size_option = "--part-size 16MiB"
 
     def resuming(self, target: UploadTarget, stored_bytes: int) -> None:
-        click.echo(
-            f"Resuming {target.path}. Of the {render_size(stored_bytes)} already stored, only "
-            "parts that differ are sent again.",
-            err=True,
+        print_message(
+            t"Resuming {target.path}. Of the {render_size(stored_bytes)} already stored, only "
+            t"parts that differ are sent again."
         )
 
     def parts_unavailable(self) -> None:
@@ -61,10 +59,9 @@ def check_readable(path: str) -> None:
 
 def report_unfinished_uploads(uploader: Uploader) -> None:
     for target in list(uploader.unfinished_uploads.values()):
-        click.echo(
-            f"The upload of {target.path} is unfinished. Repeat the command to resume it, or free "
-            f"its space with `dynamo uploads rm {shlex.quote(str(target.path))}`.",
-            err=True,
+        print_message(
+            t"The upload of {target.path} is unfinished. Repeat the command to resume it, or free "
+            t"its space with `dynamo uploads rm {shlex.quote(str(target.path))}`."
         )
 
 

@@ -62,13 +62,13 @@ class MoveJob(Job):
             is_folder = self._check_forgotten_slash()
         except Failure as failure:  # A listing needs more nodes than a write.
             if failure.is_temporary:
-                warn(f"It is unknown whether the target is also a folder. {failure.message}")
+                warn(t"It is unknown whether the target is also a folder. {failure.message:lines}")
             return
         if is_folder and self._overwrites and not (self._options.yes or self._options.dry_run):
             # Without a file there is no question, but another move may get there first.
             self._overwrites = bool(Probe(inspect_file, self._client, self._target).result)
             if self._overwrites:
-                confirm(f"Replace the existing file {self._target}?", yes=False)
+                confirm(t"Replace the existing file {self._target}?", yes=False)
 
     def _handle(self, item: Item, on_progress: ProgressCallback) -> Result | None:
         source = item.source
@@ -114,7 +114,7 @@ class MoveJob(Job):
                 raise Failure(message, code="file_exists", document=failure.document) from None
             raise
         for warning in response.value.warnings or ():
-            warn(f"{target}: {escape_control_chars(warning)}")
+            warn(t"{target}: {warning}")
         try:
             require_source_deleted(response, target)
         except Failure as failure:
@@ -128,11 +128,11 @@ class MoveJob(Job):
             code = self._client.call(api.erasure_coding.get_code(self._target.bucket, {})).value
             if code.in_use != "off":
                 warn(
-                    "Moved files are stored as full replicas until erasure coding converts them, "
-                    f"after {format_seconds(code.after_s)}. Until then they need "
-                    f"{render_size(large_bytes * code.copies)} of disk space instead of "
-                    f"{render_size(large_bytes * code.disk_per_byte)}. If space is short, move "
-                    "a part at a time."
+                    t"Moved files are stored as full replicas until erasure coding converts them, "
+                    t"after {format_seconds(code.after_s)}. Until then they need "
+                    t"{render_size(large_bytes * code.copies)} of disk space instead of "
+                    t"{render_size(large_bytes * code.disk_per_byte)}. If space is short, move "
+                    t"a part at a time."
                 )
 
     def _choose_advice(self, last_failure: Failure, remaining_bytes: int) -> str:
@@ -166,8 +166,8 @@ class MoveJob(Job):
 def _siblings_error(source: StoredPath, document: bytes = b"") -> Failure:
     name = shlex.quote(str(source))
     return Failure(
-        f"The file has siblings, so it stays. `dynamo versions {name}` lists them, and "
-        f"`dynamo cp --version ID {name} {name}` keeps one.",
+        t"The file has siblings, so it stays. `dynamo versions {name}` lists them, and "
+        t"`dynamo cp --version ID {name} {name}` keeps one.",
         code="concurrent_versions",
         document=document,
     )

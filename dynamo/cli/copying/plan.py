@@ -30,7 +30,6 @@ from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.common.paths import exists, is_dir, is_file
-from dynamo.text.phrases import escape_control_chars
 
 
 class Item(NamedTuple):
@@ -241,4 +240,4 @@ def _base_name(path: CopyPath) -> str:
 
 
 def _refuse(message: str) -> NoReturn:
-    raise Failure(escape_control_chars(message), EXIT_USAGE)
+    raise Failure(t"{message}", EXIT_USAGE)

@@ -10,9 +10,10 @@ from typing import Any, Literal
 import click
 
 from dynamo.cli.copying.sources import Sources
+from dynamo.cli.support.terminal import print_message, say
 from dynamo.client.failure import EXIT_DENIED, EXIT_FAILURE, EXIT_NOT_FOUND, EXIT_TEMPFAIL, Failure
 from dynamo.client.paths import StoredPath
-from dynamo.text.phrases import escape_control_chars, format_count, render_size
+from dynamo.text.phrases import format_count, render_size
 
 FAILURES_MAX = 100
 """A job gives up after this many failures of the cluster. Those of single files do not count."""
@@ -42,7 +43,11 @@ class JobReport:
         """One error of each exit status and code, without those of missing arguments."""
 
     def add(
-        self, paths: Paths, outcome: Outcome, size: int = 0, fields: Mapping[str, Any] = {}
+        self,
+        paths: Paths,
+        outcome: Outcome,
+        size: int = 0,
+        fields: Mapping[str, Any] = frozendict(),
     ) -> None:
         """Record a file. `fields` are those of the node's response."""
         with self._lock:
@@ -56,7 +61,7 @@ class JobReport:
                 line = {**fields, "source": source, "target": target, "outcome": outcome}
                 click.echo(json.dumps(line, separators=(",", ":")))
             elif self._dry_run and outcome == self._success:
-                click.echo(escape_control_chars(" -> ".join(map(_spell, paths))))
+                say(" -> ".join(map(_spell, paths)))
 
     def add_missing(self, paths: Paths, failure: Failure) -> None:
         click.echo(failure.message, err=True)
@@ -68,7 +73,7 @@ class JobReport:
         if self._is_only_file or failure.ends_all:
             self.fatal_failure = failure
             raise failure
-        click.echo(f"{escape_control_chars(str(paths[0]))}: {failure.message}", err=True)
+        print_message(t"{str(paths[0])}: {failure.message:lines}")
         with self._lock:
             self.failures[failure.exit_code, failure.code] = failure
             self._cluster_failure_count += not is_damaged and _is_cluster_failure(failure)

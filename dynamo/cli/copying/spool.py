@@ -50,8 +50,8 @@ class Spool[T]:
                 self._size = self._file.tell()
         except OSError as error:
             self._error = Failure(
-                f"The list of files cannot be stored: {error.strerror}. Set TMPDIR to a directory "
-                "with free space."
+                t"The list of files cannot be stored: {error.strerror}. Set TMPDIR to a directory "
+                t"with free space."
             )
         except Exception as error:
             self._error = error

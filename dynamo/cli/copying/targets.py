@@ -123,7 +123,7 @@ class TargetFiles:
             if self._may_skip:
                 warn("Your key may not list the target, so only files that it may read are found.")
         elif self._may_skip:
-            warn(f"The existing files of the target are unknown. {failure.message}")
+            warn(t"The existing files of the target are unknown. {failure.message:lines}")
             self._ways = []
             self.failure = failure
         elif not self._ways or any(root.is_folder for root in self._roots):

@@ -70,7 +70,7 @@ def _format_row(delivery: DeliveryStatus, now: float) -> tuple[str, ...]:
     elif delivery.failing_since_ms:
         state += f" for {render_duration(now - delivery.failing_since_ms / 1000)}"
     is_known = delivery.state not in ("unknown", "unserved")
-    waiting = render_number(delivery.waiting) + "+" * delivery.has_more
+    waiting = render_number(delivery.waiting) + ("+" if delivery.has_more else "")
     return (
         delivery.bucket,
         _format_target(delivery),
@@ -103,7 +103,7 @@ def format_waiting_deletes(delivery: DeliveryStatus) -> str:
 
 def format_refused(delivery: DeliveryStatus) -> tuple[str, str]:
     """Return the formatted count of rejected files, and some example keys."""
-    count = "more than " * delivery.has_more_refused
+    count = "more than " if delivery.has_more_refused else ""
     count += format_count(delivery.refused, "file")
     keys = delivery.refused_keys
     is_complete = delivery.refused <= len(keys)

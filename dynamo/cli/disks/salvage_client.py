@@ -2,7 +2,6 @@
 
 import json
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import click
 import msgspec
@@ -11,14 +10,12 @@ from msgspec import to_builtins
 from dynamo import api
 from dynamo.api.disks import SalvageProgress, UnlistedFile
 from dynamo.cli.support.session import Session
-from dynamo.cli.support.terminal import ProgressBar
+from dynamo.cli.support.terminal import ProgressBar, print_message, say
 from dynamo.client.calls import NodeAnswer, encode_body, url_of
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient, read_all
-from dynamo.text.phrases import escape_control_chars, format_count
-
-if TYPE_CHECKING:
-    from dynamo.client.transport import StreamedResponse
+from dynamo.text.phrases import format_count
+lazy from dynamo.client.transport import StreamedResponse
 
 
 def run_salvage(session: Session, client: NodeClient, node: str, folder: str) -> None:
@@ -54,18 +51,18 @@ def run_salvage(session: Session, client: NodeClient, node: str, folder: str) ->
         click.echo(json.dumps(to_builtins(total)))
     else:
         for name in unlisted_files:
-            click.echo(f"Not salvaged: {escape_control_chars(name)}")
+            say(t"Not salvaged: {name}")
         click.echo(_describe_progress(progress))
     for reason in progress.errors:
-        click.echo(escape_control_chars(reason), err=True)
+        print_message(reason)
     if progress.errors:
         raise Failure("The salvage is incomplete. Keep the disk, fix what you can, and try again.")
     if unlisted_files:
         raise Failure(
-            f"The cluster has no record of {format_count(len(unlisted_files), 'file')} "
-            "in the folder. Such a file was either deleted or replaced, or this disk has its "
-            "only copy. Restore the files that you still need from a backup, and keep the disk "
-            "until then."
+            t"The cluster has no record of {format_count(len(unlisted_files), 'file')} "
+            t"in the folder. Such a file was either deleted or replaced, or this disk has its "
+            t"only copy. Restore the files that you still need from a backup, and keep the disk "
+            t"until then."
         )
     click.echo("Keep the disk until `dynamo scrub` finds no damaged file.", err=True)
 

@@ -33,7 +33,7 @@ from dynamo.cli.keys.service_accounts import (
     warn_of_valid_accounts,
 )
 from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
-from dynamo.cli.support.terminal import print_table
+from dynamo.cli.support.terminal import print_message, print_table
 from dynamo.client.calls import decode_reply
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
@@ -94,10 +94,10 @@ def import_keys(
     if not session.as_json:
         rows = [(key.id, describe_policies(key)) for key in keys]
         print_table(("ID", "POLICIES"), rows, wrapped="POLICIES")
-    click.echo(f"Warning: {_DIFFERENCES}", err=True)
+    print_message(t"Warning: {_DIFFERENCES}")
     warn_if_open(client)
     if keys:
-        confirm(f"Import {format_count(len(keys), 'key')}?", yes)
+        confirm(t"Import {format_count(len(keys), 'key')}?", yes)
     problems = ["LDAP and OpenID identities are not supported."]
     reports = [_print_report(_ImportReport(name, problems=problems)) for name in external_users]
     revoked_ids = set()
@@ -117,11 +117,11 @@ def import_keys(
         click.echo(json.dumps({"keys": [*map(asdict, reports)], "warnings": [_DIFFERENCES]}))
     outcomes = [report.outcome for report in reports]
     counts = ", ".join(f"{outcomes.count(outcome)} {outcome}" for outcome in sorted(set(outcomes)))
-    click.echo(f"Keys: {counts or 'none in the export'}.", err=True)
+    print_message(t"Keys: {counts or 'none in the export'}.")
     if failed_ids := [report.id for report in reports if report.problems]:
         raise Failure(
-            f"The permissions of {escape_control_chars(render_names(failed_ids))} may differ from "
-            "MinIO's, as explained above. `dynamo key policy KEY FILE` sets another policy."
+            t"The permissions of {render_names(failed_ids)} may differ from "
+            t"MinIO's, as explained above. `dynamo key policy KEY FILE` sets another policy."
         )
 
 
@@ -179,9 +179,9 @@ def describe_policies(key: ExportedKey) -> str:
 
 def _print_report(report: _ImportReport) -> _ImportReport:
     for warning in report.warnings:
-        click.echo(escape_control_chars(f"Warning: {report.id}: {warning}"), err=True)
+        print_message(f"Warning: {report.id}: {warning}")
     for problem in report.problems:
-        click.echo(escape_control_chars(f"{report.id}: {problem}"), err=True)
+        print_message(f"{report.id}: {problem}")
     return report
 
 

@@ -32,13 +32,10 @@ def select_key(keys: Sequence[KeyJson], name_or_id: str) -> KeyJson:
     ]
     if not matches:
         name = escape_control_chars(redact_key_id(name_or_id))
-        raise Failure(f"There is no key {name}.", EXIT_NOT_FOUND)
+        raise Failure(t"There is no key {name}.", EXIT_NOT_FOUND)
     if len(matches) > 1:
         ids = render_names([key.id for key in matches])
-        raise Failure(
-            f"Several keys have the name {escape_control_chars(name_or_id)}: {ids}. Give the "
-            "id of one."
-        )
+        raise Failure(t"Several keys have the name {name_or_id}: {ids}. Give the id of one.")
     return matches[0]
 
 

@@ -22,6 +22,7 @@ from dynamo.cli.keys.service_accounts import warn_of_accounts, with_accounts_opt
 from dynamo.cli.support.originals import Originals
 from dynamo.cli.support.path_arguments import parse_path
 from dynamo.cli.support.session import Session, warn, with_cluster
+from dynamo.cli.support.terminal import print_message, say
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.features.access.rules.bucket_policy import POLICY_BYTES_MAX, parse_document
@@ -76,11 +77,11 @@ def policy(
     stored_policy = find_key(client, access_key.id).policy
     if session.as_json:
         click.echo(json.dumps(stored_policy, default=original))
-    click.echo(f"The policy is {'removed' if remove else 'set'}.", err=True)
+    print_message(t"The policy is {'removed' if remove else 'set'}.")
     _print_warnings(stored_policy)
     documents = (p.documents.values() if p else () for p in (access_key.policy, stored_policy))
     for warning in list_key_policy_warnings(access_key.id, *documents):
-        warn(escape_control_chars(warning.message))
+        warn(t"{warning.message}")
     if access_key.policy and access_key.policy.minio_user:
         warn(
             "The imported policies, including any session policy, are gone. MinIO's evaluation "
@@ -89,7 +90,7 @@ def policy(
     if access_key.disabled:
         click.echo("Warning: The key stays disabled until an import enables it.", err=True)
     if grants := ", ".join(describe_grants(access_key)):
-        click.echo(f"The key keeps these grants: {escape_control_chars(grants)}", err=True)
+        print_message(t"The key keeps these grants: {grants}")
     accounts = list_service_accounts(keys, access_key.id)
     if includes_accounts:
         _set_inherited_policies(client, accounts, text)
@@ -113,17 +114,17 @@ def _set_inherited_policies(client: NodeClient, accounts: list[KeyJson], text: s
                 f"{label} follows the change{grants and f', and keeps its grants: {grants}'}. "
                 "By MinIO's rules, its permissions for a file also cover the old versions."
             )
-        click.echo(escape_control_chars(message), err=True)
+        print_message(message)
     if names := escape_control_chars(format_accounts(failed_accounts)):
         raise Failure(
-            f"These service accounts may have their old permissions: {names}. "
-            "`dynamo key policy KEY FILE` replaces the whole policy of one."
+            t"These service accounts may have their old permissions: {names}. "
+            t"`dynamo key policy KEY FILE` replaces the whole policy of one."
         )
 
 
 def read_policy_file(file: BinaryIO) -> str:
     """Return the text of a policy, compacted if need be. Raise `Failure` unless it is an object."""
-    too_large = Failure(f"A policy has at most {POLICY_BYTES_MAX} bytes.", EXIT_USAGE)
+    too_large = Failure(t"A policy has at most {POLICY_BYTES_MAX} bytes.", EXIT_USAGE)
     data = file.read(_FILE_BYTES_MAX + 1)
     if len(data) > _FILE_BYTES_MAX:
         raise too_large
@@ -133,7 +134,7 @@ def read_policy_file(file: BinaryIO) -> str:
         text = text.encode(errors="backslashreplace").decode()  # It may have lone surrogates.
         parse_document(text)
     except BadText as error:
-        raise Failure(f"The policy {error}.", EXIT_USAGE) from None
+        raise Failure(t"The policy {error:lines}.", EXIT_USAGE) from None
     except PolicyError as error:
         raise Failure(str(error), EXIT_USAGE) from None
     if len(text.encode()) > POLICY_BYTES_MAX:
@@ -161,7 +162,7 @@ def _send_policy(client: NodeClient, call: Call[None], text: str) -> None:
 
 def _print_warnings(key_policy: KeyPolicyJson | None) -> None:
     for warning in key_policy.warnings if key_policy else ():
-        warn(escape_control_chars(warning))
+        warn(t"{warning}")
 
 
 def _print_policy(key_policy: KeyPolicyJson | None) -> None:
@@ -169,10 +170,7 @@ def _print_policy(key_policy: KeyPolicyJson | None) -> None:
         click.echo("The key has no policy.", err=True)
     else:
         if key_policy.minio_user:
-            click.echo(
-                f"Imported from the MinIO user {escape_control_chars(key_policy.minio_user)}.",
-                err=True,
-            )
+            print_message(t"Imported from the MinIO user {key_policy.minio_user}.")
         sections = [
             (name and f"Policy {name}:", text) for name, text in key_policy.documents.items()
         ]
@@ -180,7 +178,7 @@ def _print_policy(key_policy: KeyPolicyJson | None) -> None:
             sections.append(("Session policy:", key_policy.session))
         for title, text in sections:
             if title:
-                click.echo(escape_control_chars(title), err=True)
+                print_message(title)
             click.echo(json.dumps(json.loads(text), indent=2))
 
 
@@ -215,8 +213,8 @@ def check(
         session.print_response(response)
     else:
         verdict = "Allowed" if result.allowed else "Denied"
-        click.echo(f"{verdict} by {escape_control_chars(result.reason)}.")
+        say(t"{verdict} by {result.reason}.")
     if missing_keys := escape_control_chars(", ".join(result.missing_context)):
-        click.echo(f"Warning: Checked without a value for {missing_keys}. See --context.", err=True)
+        print_message(t"Warning: Checked without a value for {missing_keys}. See --context.")
     if not result.allowed:
         click.get_current_context().exit(1)

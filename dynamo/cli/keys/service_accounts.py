@@ -14,7 +14,6 @@ from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.features.access.rules.bucket_policy import parse_policy
 from dynamo.features.access.rules.policy_conditions import PolicyError
-from dynamo.text.phrases import escape_control_chars
 
 with_accounts_option = click.option(
     "--service-accounts",
@@ -36,7 +35,7 @@ def warn_of_accounts(
     """Name the accounts that are valid. `state` is a verb phrase, such as "stay valid"."""
     now = session.timing.wall()
     if names := format_accounts(account for account in accounts if is_valid(account, now)):
-        warn(escape_control_chars(f"These service accounts of {user} {state}: {names}. {advice}"))
+        warn(t"These service accounts of {user} {state}: {names}. {advice}")
 
 
 def warn_of_valid_accounts(session: Session, user: str, accounts: Iterable[KeyJson]) -> None:
@@ -51,4 +50,4 @@ def warn_of_partial_denials(session: Session, client: NodeClient, bucket: str, t
         policy = parse_policy(text, bucket)
         if policy.key_ids:
             for warning in review_denials(policy, fetch_keys(client), session.timing.wall()):
-                warn(escape_control_chars(warning))
+                warn(t"{warning}")

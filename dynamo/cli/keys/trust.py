@@ -70,7 +70,7 @@ def trust(
     body = api.issuers.NewTrustRule(issuer, claims, key_id, admin)
     response = client.call(api.issuers.add_trust_rule(body))
     rule = response.value
-    session.report_result(response, f"The trust rule has the ID {rule.id}.")
+    session.report_result(response, t"The trust rule has the ID {rule.id}.")
     access = client.call(api.access.get_access()).value
     if access.access == "open":
         warn("Trust rules have no effect until you set `access: keys`.")

@@ -25,14 +25,14 @@ def confirm_default_retention(
     """Raise unless the user agrees, if a bucket gets a new default in COMPLIANCE mode."""
     is_changed = format_default_retention(old) != format_default_retention(new)
     if is_changed and new is not None and new["mode"] == "COMPLIANCE":
-        confirm(f"{describe_compliance_default(bucket, new)} Continue?", yes)
+        confirm(t"{describe_compliance_default(bucket, new)} Continue?", yes)
 
 
 def confirm_retention(file: StoredPath, retention: Json, now: float, *, yes: bool) -> None:
     """Raise unless the user agrees, if a version gets a retention in COMPLIANCE mode."""
     if retention["mode"] == "COMPLIANCE":
         period = f"until {format_end(retention['until'], now)}"
-        confirm(f"{describe_compliance(f'this version of {file}', period)} Continue?", yes)
+        confirm(t"{describe_compliance(f'this version of {file}', period)} Continue?", yes)
 
 
 def describe_compliance_default(bucket: str, default: Json) -> str:

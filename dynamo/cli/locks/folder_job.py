@@ -12,7 +12,7 @@ import click
 from dynamo.cli.locks.folder_versions import ListedVersion, find_versions
 from dynamo.cli.locks.lock_changes import LockChange, LockName, describe_lock
 from dynamo.cli.support.session import Session, confirm, warn
-from dynamo.cli.support.terminal import ProgressBar
+from dynamo.cli.support.terminal import ProgressBar, print_message
 from dynamo.cli.support.threads import run_in_threads
 from dynamo.client.failure import EXIT_FAILURE, Failure
 from dynamo.client.node_client import NodeClient
@@ -174,10 +174,10 @@ class FolderJob:
                     CONCURRENT_VERSIONS,
                 )
         except Failure as failure:
-            failure.add_advice(f"{self._summarize_changes()} Repeat the command for the others.")
+            failure.add_advice(t"{self._summarize_changes()} Repeat the command for the others.")
             raise
         except KeyboardInterrupt:
-            click.echo(f"\n{self._summarize_changes()} A few more may have changed.", err=True)
+            print_message(t"\n{self._summarize_changes()} A few more may have changed.")
             raise
 
     def _select_versions(self) -> Iterator[ListedVersion]:
@@ -191,7 +191,7 @@ class FolderJob:
                     self._omitted_count += 1
         if self._omitted_count:
             omitted_versions = format_count(self._omitted_count, "old version")
-            warn(f"This leaves out {omitted_versions}. Add --versions to include old ones.")
+            warn(t"This leaves out {omitted_versions}. Add --versions to include old ones.")
 
     def _describe_old_lock(self, version: ListedVersion) -> str:
         if self._field not in version.locks:
@@ -211,7 +211,7 @@ class FolderJob:
             raise Failure(message, self._exit_code())
 
     def _report_failure(self, version: ListedVersion, failure: Failure) -> None:
-        click.echo(f"{version.file}, version {version.id}: {failure.message}", err=True)
+        print_message(t"{version.file}, version {version.id}: {failure.message:lines}")
         self._failed_count += 1
         self._exit_codes.add(failure.exit_code)
 
@@ -231,5 +231,5 @@ class FolderJob:
     def _finish(self, summary: str, outcome: str) -> None:
         if self._failed_count:
             versions = format_count(self._failed_count, "version")
-            raise Failure(f"{versions} {outcome}. {summary}", self._exit_code())
+            raise Failure(t"{versions} {outcome}. {summary}", self._exit_code())
         click.echo(summary, err=True)

@@ -92,4 +92,4 @@ def _list_file_and_folder(client: NodeClient, path: StoredPath) -> Iterator[List
             refusal.add_advice("-r lists versions, which needs s3:ListBucketVersions.")
             raise refusal
         kind = "folder" if place.is_folder else "file"
-        warn(f"Your key may not list the versions of {place}. Any such {kind} is skipped.")
+        warn(t"Your key may not list the versions of {place}. Any such {kind} is skipped.")

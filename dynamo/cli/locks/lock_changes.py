@@ -58,7 +58,7 @@ class RetentionChange(NamedTuple):
         advice = "Only --bypass-governance allows this change."
         if old["mode"] == "COMPLIANCE":
             advice = "That can only be extended, with --mode compliance."
-        return Failure(f"It has {describe_lock('retention', old, self.now)}. {advice}", EXIT_DENIED)
+        return Failure(t"It has {describe_lock('retention', old, self.now)}. {advice}", EXIT_DENIED)
 
     def shortens(self, old: Json | None) -> bool:
         if old is None or self.lock is None:

@@ -140,13 +140,13 @@ def conclude(run: MigrationRun, *, accepts_loss: bool) -> None:
         names = escape_control_chars(format_names(failed_names))
         is_temporary = all(report.is_temporary for report in run.reports if report.error)
         raise Failure(
-            f"{prefix}It failed for {names}, as explained above.{advice}",
+            t"{prefix}It failed for {names}, as explained above.{advice}",
             EXIT_TEMPFAIL if is_temporary else EXIT_FAILURE,
         )
     if run.count_losses() and not accepts_loss:
         raise Failure(
-            f"{prefix}What is named above would stay behind. Correct it and run the command "
-            "again, or finish with --accept-loss."
+            t"{prefix}What is named above would stay behind. Correct it and run the command "
+            t"again, or finish with --accept-loss."
         )
     if context.is_dry_run:
         print_message("This was a dry run. Nothing was changed.")

@@ -137,7 +137,9 @@ class VerificationTotals:
 
     def format_summary(self, *, has_read: bool, has_repaired: bool) -> str:
         """Return the summary line of `dynamo mirror verify`."""
-        sentences = [f"Compared {format_count(self.files, 'file')}{' with contents' * has_read}."]
+        sentences = [
+            f"Compared {format_count(self.files, 'file')}{' with contents' if has_read else ''}."
+        ]
         if self.repaired:
             sentences.append(f"Repaired {self.repaired}.")
         if self.retained:

@@ -7,8 +7,6 @@ from functools import partial
 from itertools import chain, islice
 from threading import Lock
 
-import click
-
 from dynamo import api
 from dynamo.cli.copying.concurrency import JOBS, FileWindow
 from dynamo.cli.copying.options import JobOptions
@@ -18,7 +16,7 @@ from dynamo.cli.copying.spool import Spool
 from dynamo.cli.mirrors.listing import read_mirrors_if_allowed
 from dynamo.cli.path_lookup import StoredFile
 from dynamo.cli.support.session import Session, confirm, confirm_or_warn, warn
-from dynamo.cli.support.terminal import ProgressBar
+from dynamo.cli.support.terminal import ProgressBar, print_message
 from dynamo.cli.support.threads import run_in_threads
 from dynamo.client.deletion import BATCH_FILES, delete_files
 from dynamo.client.failure import Failure
@@ -74,7 +72,7 @@ class Removal:
         for path, file in self._files.items():
             self._report.add((path,), "deleted")
             if not file.is_confirmed:
-                warn(f"Your key may not read {path}. It is unknown whether it exists.")
+                warn(t"Your key may not read {path}. It is unknown whether it exists.")
         for folder, files in self._folders.items():
             files.is_recording = False
             for name, _ in files:
@@ -85,7 +83,7 @@ class Removal:
         jobs = self._options.jobs
         for path, file in self._files.items():
             if file.has_siblings:
-                confirm_or_warn(f"This deletes all siblings of {path}.", self._options.yes)
+                confirm_or_warn(t"This deletes all siblings of {path}.", self._options.yes)
         folders = [folder for folder, files in self._folders.items() if any(files)]
         for folder in folders:
             if (note := describe_affected_mirrors(self._client, folder)) or not self._options.yes:
@@ -102,9 +100,7 @@ class Removal:
                 remove = partial(self._remove_batch, window, bar, folder.bucket)
                 run_in_threads(_cut(keys, size), lambda: remove, count)  # noqa: B023
         if self._folders:
-            click.echo(
-                f"Deleted: {format_count(self._report.counts['deleted'], 'file')}.", err=True
-            )
+            print_message(t"Deleted: {format_count(self._report.counts['deleted'], 'file')}.")
 
     def _confirm(self, folder: StoredPath, mirror_note: str) -> None:
         counts = Counter(file.has_siblings for _, file in self._folders[folder])
@@ -115,7 +111,7 @@ class Removal:
         file_of_same_name = StoredPath(folder.bucket, folder.key.removesuffix("/"))
         if file_of_same_name in self._files:
             description = f"the file {file_of_same_name} and {description}"
-        confirm(f"Delete {description}?", self._options.yes, is_warning=True)
+        confirm(t"Delete {description}?", self._options.yes, is_warning=True)
 
     def _list_keys(self, folder: StoredPath) -> Iterator[str]:
         """With --yes, a folder is counted only for the warning about its siblings."""
@@ -136,8 +132,8 @@ class Removal:
         self._report.add((path,), "deleted")
         if not is_confirmed:
             warn(
-                f"Your key may delete {path}, but not read it. It is unknown whether it existed. "
-                "A folder of that name stays: deleting it needs -r, and a key that may list it."
+                t"Your key may delete {path}, but not read it. It is unknown whether it existed. "
+                t"A folder of that name stays: deleting it needs -r, and a key that may list it."
             )
 
     def _remove_batch(

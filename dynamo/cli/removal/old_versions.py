@@ -23,12 +23,12 @@ from dynamo.cli.removal.rules import (
 )
 from dynamo.cli.support.path_arguments import not_found_error
 from dynamo.cli.support.session import Session, confirm, warn
-from dynamo.cli.support.terminal import ProgressBar
+from dynamo.cli.support.terminal import ProgressBar, print_message, say
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.paths import StoredPath
 from dynamo.client.versions import delete_version, list_file_versions, list_versions
 from dynamo.text.bucket_kinds import format_bucket_set
-from dynamo.text.phrases import escape_control_chars, format_count, render_size
+from dynamo.text.phrases import format_count, render_size
 
 Outcome = Literal["deleted", "kept", "locked"]
 
@@ -79,11 +79,11 @@ class OldVersionRemoval:
         with ProgressBar(self._session.timing) as bar:
             bar.show(str(self._path), total=total)
             FileWindow(self._client, self._options.jobs).run(entries, remove, size_of=lambda _: 0)
-        click.echo(f"Deleted: {self._describe_total()}.", err=True)
+        print_message(t"Deleted: {self._describe_total()}.")
         if kept_count := self._counts["kept"]:
             amount = format_count(kept_count, "version")
             reason = "may have become current meanwhile, or whose file has lost its current version"
-            click.echo(f"Kept: {amount} that {reason}.", err=True)
+            print_message(t"Kept: {amount} that {reason}.")
         if self._counts["locked"]:
             raise Failure(self._describe_locked(), EXIT_DENIED, code="version_locked")
 
@@ -91,7 +91,7 @@ class OldVersionRemoval:
         for entry in self._list_old_versions():
             is_protected = is_locked(entry, bypass_governance=self._bypass_governance)
             self._record(entry, "locked" if is_protected else "deleted")
-        click.echo(f"Would delete {self._describe_total()}. Nothing was changed.", err=True)
+        print_message(t"Would delete {self._describe_total()}. Nothing was changed.")
         if self._counts["locked"]:
             click.echo(self._describe_locked(), err=True)
 
@@ -139,9 +139,9 @@ class OldVersionRemoval:
             self._versioning = self._client.call(call).value.versioning
             if self._versioning != "on":
                 warn(
-                    "Old versions with the id null stay, because new writes get that id while "
-                    "versioning is paused. To include them, first run "
-                    f"`{format_bucket_set(self._path.bucket, '--versioning on')}`."
+                    t"Old versions with the id null stay, because new writes get that id while "
+                    t"versioning is paused. To include them, first run "
+                    t"`{format_bucket_set(self._path.bucket, '--versioning on')}`."
                 )
         return can_be_replaced(entry.id, self._versioning)
 
@@ -155,7 +155,7 @@ class OldVersionRemoval:
                 file = self._file_of(entry)._asdict()
                 click.echo(json.dumps({**file, "version": entry.id, "outcome": outcome}))
             elif self._options.dry_run and outcome == "deleted":
-                click.echo(f"{self._file_of(entry)} {escape_control_chars(entry.id)}")
+                say(t"{self._file_of(entry)} {entry.id}")
 
     def _describe_locked(self) -> str:
         return f"Object lock protects {format_count(self._counts['locked'], 'old version')}."

@@ -10,6 +10,7 @@ from dynamo.cli.copying.options import JobOptions
 from dynamo.cli.path_lookup import inspect_file
 from dynamo.cli.support.path_arguments import Probe
 from dynamo.cli.support.session import Session, confirm, warn
+from dynamo.cli.support.terminal import print_message
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
@@ -33,22 +34,22 @@ def remove_version(
     if lookup.refusal and options.dry_run:
         raise lookup.refusal
     if lookup.refusal:
-        warn(f"Your key may not list {noun}s, so it is unknown whether {label} exists.")
+        warn(t"Your key may not list {noun}s, so it is unknown whether {label} exists.")
     elif not lookup.result:
         raise Failure(
-            f"There is no {label}. `dynamo versions {shlex.quote(str(file))}` lists the ids.",
+            t"There is no {label}. `dynamo versions {shlex.quote(str(file))}` lists the ids.",
             EXIT_NOT_FOUND,
         )
     if version == "null" and _has_siblings(client, file, options.yes):
         warn(
-            f"This deletes all siblings of {file}. To delete one, use its id from the column "
-            "SIBLING of `dynamo versions`."
+            t"This deletes all siblings of {file}. To delete one, use its id from the column "
+            t"SIBLING of `dynamo versions`."
         )
         label += " with all its siblings"
     if options.dry_run:
-        click.echo(f"Would delete {label}. Nothing was changed.", err=True)
+        print_message(t"Would delete {label}. Nothing was changed.")
     else:
-        confirm(f"Delete {label} for good?", options.yes)
+        confirm(t"Delete {label} for good?", options.yes)
         if is_sibling_id(version):
             _remove_sibling(client, file, version)
         else:
@@ -66,13 +67,13 @@ def _remove_sibling(client: NodeClient, file: StoredPath, sibling_id: str) -> No
         if failure.code != "bad_parameter":
             raise
         raise Failure(
-            "Nothing was deleted. A sibling's id needs a bucket without versioning. "
-            f"`dynamo cp --version ID {name} {name}` keeps just one sibling.",
+            t"Nothing was deleted. A sibling's id needs a bucket without versioning. "
+            t"`dynamo cp --version ID {name} {name}` keeps just one sibling.",
             code=failure.code,
             document=failure.document,
         ) from None
     if len(old_ids) > 2 and set(list_sibling_ids(client, file)) - set(old_ids):
-        click.echo(f"Other siblings have new ids. `dynamo versions {name}` lists them.", err=True)
+        print_message(t"Other siblings have new ids. `dynamo versions {name}` lists them.")
 
 
 def _has_siblings(client: NodeClient, file: StoredPath, yes: bool) -> bool:
@@ -82,7 +83,7 @@ def _has_siblings(client: NodeClient, file: StoredPath, yes: bool) -> bool:
     except Failure as failure:
         if failure.code != "quorum_not_met" or not yes:
             raise
-        warn(f"{file} cannot be checked for siblings. {failure.message}")
+        warn(t"{file} cannot be checked for siblings. {failure.message:lines}")
         return False
     return state is not None and state.has_siblings
 

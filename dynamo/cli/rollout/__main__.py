@@ -44,13 +44,18 @@ def command(
     try:
         config = load(conf, host_name=name, environ=os.environ)
     except ConfigError as error:
-        raise Failure(f"A node would not start with the new settings: {error}") from None
+        raise Failure(t"A node would not start with the new settings: {error:lines}") from None
     authorities = read_authorities(config, os.environ)
     cluster = Nodes(domain, config.listen.api.port, config.cluster.admin_token or "", authorities)
     if phase == "apply":
         pods = [f"{name}-{ordinal}" for ordinal in range(nodes)]
         waiter = Waiter(REAL_TIME, namespace=domain.split(".")[1], pod=pods[0])
-        apply_file(cluster, pods, waiter, [file, *["--force"] * force, *["--yes"] * yes])
+        apply_file(
+            cluster,
+            pods,
+            waiter,
+            [file, *(["--force"] if force else []), *(["--yes"] if yes else [])],
+        )
     elif phase == "pre":
         Rollout(_find_stateful_set(name), cluster, REAL_TIME).prepare(nodes)
     else:

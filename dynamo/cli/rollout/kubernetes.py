@@ -150,7 +150,7 @@ class StatefulSet(NamedTuple):
             document = json.loads(response.read(BODY_BYTES_MAX))
         except (OSError, HTTPException, ValueError) as error:
             raise Failure(
-                f"The Kubernetes API is not responding ({error}).", EXIT_TEMPFAIL
+                t"The Kubernetes API is not responding ({error:lines}).", EXIT_TEMPFAIL
             ) from None
         finally:
             connection.close()
@@ -161,12 +161,12 @@ class StatefulSet(NamedTuple):
         )
         if response.status in (401, 403):
             raise Failure(
-                f"Kubernetes denied this job's request ({reason}). Helm revokes the job's "
-                "permissions when it times out. To continue, repeat the Helm command with a "
-                "longer --timeout.",
+                t"Kubernetes denied this job's request ({reason}). Helm revokes the job's "
+                t"permissions when it times out. To continue, repeat the Helm command with a "
+                t"longer --timeout.",
                 EXIT_DENIED,
             )
-        raise Failure(f"Kubernetes reports: {reason}.", EXIT_TEMPFAIL)
+        raise Failure(t"Kubernetes reports: {reason}.", EXIT_TEMPFAIL)
 
 
 def _read_creation_s(resource: Any) -> float:

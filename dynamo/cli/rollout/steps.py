@@ -95,23 +95,23 @@ class Rollout:
             return
         if members is None:
             raise Failure(
-                f"Scaling from {len(pods)} nodes to {node_count} needs a reachable node to confirm "
-                f"which nodes have left the ring. {health.wait_reason} Repair the release first, "
-                f"with nodes={len(pods)}.",
+                t"Scaling from {len(pods)} nodes to {node_count} needs a reachable node to confirm "
+                t"which nodes have left the ring. {health.wait_reason} Repair the release first, "
+                t"with nodes={len(pods)}.",
                 EXIT_TEMPFAIL,
             )
         names = [pod.name for pod in pods[node_count:] if pod.name in members]
         if names and rules.list_members_without_partitions(health).issuperset(names):
             raise Failure(
-                f"The cluster still lists {render_names(names)}, without partitions. Unless it is "
-                f"already leaving, run `dynamo ring leave {names[-1]}`.",
+                t"The cluster still lists {render_names(names)}, without partitions. Unless it is "
+                t"already leaving, run `dynamo ring leave {names[-1]}`.",
                 EXIT_TEMPFAIL,
             )
         if names:
             raise Failure(
-                f"With nodes={node_count} this upgrade would stop {render_names(names)} "
-                "permanently, although the ring still stores files there. Nothing was changed. "
-                f"Keep nodes={len(pods)}, or first run `dynamo ring leave {names[-1]}`."
+                t"With nodes={node_count} this upgrade would stop {render_names(names)} "
+                t"permanently, although the ring still stores files there. Nothing was changed. "
+                t"Keep nodes={len(pods)}, or first run `dynamo ring leave {names[-1]}`."
             )
 
     def _refuse_to_abandon_volumes(self, pods: Sequence[Pod]) -> None:
@@ -119,10 +119,10 @@ class Rollout:
         for pod in pods:
             if pod.scheduling_error and not self._stateful_set.has_unused_volumes(pod.name):
                 raise Failure(
-                    f"The running nodes are empty, but the pending pod {pod.name} may have the "
-                    f"data. Keep nodes={len(pods)}, and give it a machine, if need be with "
-                    "oneNodePerMachine=false. Only if it has no data, delete its "
-                    f"PersistentVolumeClaims, and run `kubectl delete pod {pod.name}`.",
+                    t"The running nodes are empty, but the pending pod {pod.name} may have the "
+                    t"data. Keep nodes={len(pods)}, and give it a machine, if need be with "
+                    t"oneNodePerMachine=false. Only if it has no data, delete its "
+                    t"PersistentVolumeClaims, and run `kubectl delete pod {pod.name}`.",
                     EXIT_TEMPFAIL,
                 )
 

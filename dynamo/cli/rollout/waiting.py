@@ -36,7 +36,7 @@ class Waiter:
                 if failure.exit_code != EXIT_TEMPFAIL:
                     raise Failure(reason, failure.exit_code) from None
                 if self.timing.now() >= deadline:
-                    raise Failure(f"{reason} {self.qualify_commands(timeout_message)}") from None
+                    raise Failure(t"{reason} {self.qualify_commands(timeout_message)}") from None
                 if reason != reported_reason and self.timing.now() >= next_report_at:
                     reported_reason = reason
                     next_report_at = self.timing.now() + REPORT_INTERVAL_S

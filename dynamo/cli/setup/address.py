@@ -6,9 +6,11 @@ import struct
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+lazy from fcntl import ioctl
 
 import click
 
+from dynamo.cli.support.terminal import print_message
 from dynamo.client.node_list import is_loopback
 
 ROUTE_PROBES = (("192.0.2.1", 9), ("2001:db8::1", 9))
@@ -50,21 +52,19 @@ def choose_address(seeds: Sequence[str] = ()) -> str:
     routed_address = next(filter(None, map(_source_address, (*seed, *ROUTE_PROBES))), "")
     addresses = [routed_address] if routed_address else list(_interface_addresses())
     if not addresses:
-        click.echo(
-            f"This machine has no network address, so the node uses {LOOPBACK}, which only local "
-            "programs can reach.",
-            err=True,
+        print_message(
+            t"This machine has no network address, so the node uses {LOOPBACK}, which only local "
+            t"programs can reach."
         )
         return LOOPBACK
     if not routed_address:
-        click.echo(
-            f"This machine has no default route. Its addresses are {', '.join(addresses)}.",
-            err=True,
+        print_message(
+            t"This machine has no default route. Its addresses are {', '.join(addresses)}."
         )
     if len(addresses) > 1 and sys.stdin.isatty():
         prompt = "At which address do other machines reach it?"
         return check_address(click.prompt(prompt, addresses[0], prompt_suffix=" ", err=True))
-    click.echo(f"The node uses the address {addresses[0]}. Override it with --address.", err=True)
+    print_message(t"The node uses the address {addresses[0]}. Override it with --address.")
     return addresses[0]
 
 
@@ -86,8 +86,6 @@ def _interface_addresses() -> Iterator[str]:
     """Yield the IPv4 address of each interface that is up (Linux only)."""
     if sys.platform != "linux":
         return
-    from fcntl import ioctl
-
     with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         for _, name in socket.if_nameindex():
             with suppress(OSError):  # The interface has no such address.

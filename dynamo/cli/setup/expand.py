@@ -5,7 +5,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import compress
 from shlex import quote
-from typing import TYPE_CHECKING
 
 import click
 
@@ -21,13 +20,23 @@ from dynamo.cli.setup.local_node import (
 from dynamo.cli.setup.programs import start_command
 from dynamo.cli.support.roster import is_evicted, list_nodes
 from dynamo.cli.support.session import Session, confirm, with_yes_option
+from dynamo.cli.support.terminal import print_message
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_list import is_loopback
 from dynamo.common.paths import exists
 from dynamo.text.phrases import render_names
-
-if TYPE_CHECKING:
-    from dynamo.config import Config
+lazy from dynamo.config import Config, ConfigError, restart_request
+lazy from dynamo.config.expansion import (
+    expanded_values,
+    is_reachable_remotely,
+    write_expanded_config,
+)
+lazy from dynamo.config.first_start import Preparation
+lazy from dynamo.config.secret_folder import SecretFolder, new_secret
+lazy from dynamo.config.secret_strength import is_weak
+lazy from dynamo.config.seed_inquiry import is_certified_by, probe_seeds
+lazy from dynamo.config.suggested_commands import format_credential, format_login_command
+lazy from dynamo.kernel.wire.member_certificates import make_ca_certificate
 
 NOTICE_TIMEOUT_S = 10.0
 """The timeout for a running node to notice a restart request."""
@@ -68,18 +77,16 @@ def command(ctx: click.Context, address: str | None, confs: tuple[str, ...], yes
     other_members = _other_members(session, configs) if configs[0].cluster.accepts_open else []
     if other_members and not env_secret:
         confirm(
-            f"The cluster also has {render_names(other_members)}. You must run the command "
-            "printed next on each of them. Until then, nodes with the secret cannot "
-            "communicate with those without, and some requests fail. Continue?",
+            t"The cluster also has {render_names(other_members)}. You must run the command "
+            t"printed next on each of them. Until then, nodes with the secret cannot "
+            t"communicate with those without, and some requests fail. Continue?",
             yes,
         )
     change_flags = _rewrite_configs(configs, host, secret)
     configs = [load_conf(path, environ) for path in paths]
     restart_flags = [_restart_node(session, config) for config in compress(configs, change_flags)]
     if other_members and not env_secret:
-        click.echo(
-            f"Now run this command on the machine of {render_names(other_members)}:", err=True
-        )
+        print_message(t"Now run this command on the machine of {render_names(other_members)}:")
         click.echo(f"{SECRET_VARIABLE}={quote(secret)} dynamo expand")
         return
     if restart_flags and all(restart_flags):
@@ -93,15 +100,12 @@ def command(ctx: click.Context, address: str | None, confs: tuple[str, ...], yes
 
 def _choose_secret(configs: Sequence[Config], env_secret: str) -> str:
     """Return the existing cluster secret or `env_secret`, or generate one."""
-    from dynamo.config.secret_folder import new_secret
-    from dynamo.config.secret_strength import is_weak
-
     candidates = {config.cluster.secrets[0] for config in configs if config.cluster.secrets}
     candidates |= {env_secret} - {""}
     is_mixed = len({config.cluster.name for config in configs}) > 1
     if is_mixed or len(candidates) > 1:
         problem = "belong to several clusters" if is_mixed else "would have different secrets"
-        raise Failure(f"These nodes {problem}. Nothing was changed.", EXIT_USAGE)
+        raise Failure(t"These nodes {problem:lines}. Nothing was changed.", EXIT_USAGE)
     accepted_secrets = [secret for config in configs for secret in config.cluster.secrets]
     if any(map(is_weak, (*candidates, *accepted_secrets))):
         raise Failure(
@@ -112,15 +116,13 @@ def _choose_secret(configs: Sequence[Config], env_secret: str) -> str:
 
 
 def _choose_host(config: Config, address: str | None) -> str:
-    from dynamo.config.expansion import is_reachable_remotely
-
     if address is None and is_reachable_remotely(config):
         return config.advertise.cluster.host
     host = check_address(address) if address else choose_address()
     if is_loopback(host):
         raise Failure(
-            f"Other machines cannot reach {host}, so nothing was changed. Connect this machine to "
-            "a network, or give its address with --address.",
+            t"Other machines cannot reach {host}, so nothing was changed. Connect this machine to "
+            t"a network, or give its address with --address.",
             EXIT_USAGE,
         )
     return host
@@ -149,32 +151,23 @@ def _other_members(session: Session, configs: Sequence[Config]) -> list[str]:
 
 def _rewrite_configs(configs: Sequence[Config], host: str, secret: str) -> list[bool]:
     """Write the new configurations and the secret. Return whether each node changed."""
-    from dynamo.config import ConfigError
-    from dynamo.config.expansion import expanded_values, write_expanded_config
-
     change_flags = []
     try:
         new_values = [expanded_values(config, host, os.environ) for config in configs]
         for config, values in zip(configs, new_values, strict=True):
             backup_path = write_expanded_config(config, values, secret)
             if backup_path is not None:
-                click.echo(
-                    f"{config.file} was updated. The previous version is {backup_path}.", err=True
-                )
+                print_message(t"{config.file} was updated. The previous version is {backup_path}.")
             change_flags.append(backup_path is not None or config.cluster.accepts_open)
     except ConfigError as error:
         raise Failure(": ".join(filter(None, (error.key, error.problem)))) from None
     except OSError as error:
-        raise Failure(f"{error.filename} cannot be written: {error.strerror}.") from None
+        raise Failure(t"{error.filename} cannot be written: {error.strerror}.") from None
     return change_flags
 
 
 def _restart_node(session: Session, config: Config) -> bool:
     """Restart a node with its new configuration. Return False if it was not restarted."""
-    from dynamo.config import restart_request
-    from dynamo.config.seed_inquiry import is_certified_by, probe_seeds
-    from dynamo.kernel.wire.member_certificates import make_ca_certificate
-
     name = config.node.name
     folder = config.node.data_dir
     cluster = config.cluster
@@ -184,27 +177,25 @@ def _restart_node(session: Session, config: Config) -> bool:
         config.listen.cluster._replace(host={"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host))
     ]
     if not probe_seeds([*local_addresses, config.advertise.cluster], cluster.name).is_running:
-        click.echo(
-            f"{name} is not running. Start it as usual, or with:\n    {command_line}", err=True
-        )
+        print_message(t"{name} is not running. Start it as usual, or with:\n    {command_line}")
         return False
     with suppress(OSError):
         restart_request.request_restart(folder)
         if _wait_until(
             session, lambda: not restart_request.is_restart_requested(folder), NOTICE_TIMEOUT_S
         ):
-            click.echo(f"{name} is restarting.", err=True)
+            print_message(t"{name} is restarting.")
             trusted_ca = make_ca_certificate(cluster.secrets[0], cluster.name)
             if cluster.tls.cert or _wait_until(
                 session, lambda: is_certified_by(local_addresses, trusted_ca), START_TIMEOUT_S
             ):
                 return True
             raise Failure(
-                f"{name} is not responding with the cluster secret. Check its log. Its DYNAMO_ "
-                f"variables override the file. If it has exited, start it with:\n    {command_line}"
+                t"{name} is not responding with the cluster secret. Check its log. Its DYNAMO_ "
+                t"variables override the file. If it has exited, start it with:\n    {command_line}"
             )
     restart_request.take_restart_request(folder)
-    click.echo(f"{name} still uses its previous settings. Restart it.", err=True)
+    print_message(t"{name} still uses its previous settings. Restart it.")
     return False
 
 
@@ -220,9 +211,6 @@ def _wait_until(session: Session, is_done: Callable[[], bool], timeout_s: float)
 
 def _credential_expressions(configs: Sequence[Config]) -> dict[str, str]:
     """Map environment variables to shell expressions that read the nodes' credential files."""
-    from dynamo.config.secret_folder import SecretFolder
-    from dynamo.config.suggested_commands import format_credential
-
     expressions = {}
     for config in configs:
         for variable, name in (("DYNAMO_KEY", "first_key"), ("DYNAMO_ADMIN_TOKEN", "admin")):
@@ -233,9 +221,6 @@ def _credential_expressions(configs: Sequence[Config]) -> dict[str, str]:
 
 def _print_next_steps(configs: Sequence[Config]) -> None:
     """Print how to log in, and how to add a node."""
-    from dynamo.config.first_start import Preparation
-    from dynamo.config.suggested_commands import format_login_command
-
     config = configs[0]
     preparation = Preparation(config, () if config.tls.cert else config.cluster.secrets)
     if credentials := _credential_expressions(configs):
@@ -243,7 +228,7 @@ def _print_next_steps(configs: Sequence[Config]) -> None:
         *leading_names, last_name = credentials
         assignments = [f"{variable}={credentials[variable]}" for variable in leading_names]
         login_command = format_login_command(preparation, last_name, credentials[last_name])
-        click.echo(f"    {' '.join([*assignments, login_command])}", err=True)
+        print_message(t"    {' '.join([*assignments, login_command])}")
     if len(credentials) < 2:
         click.echo(
             "The first access key and the admin token are created once a majority of the members "

@@ -6,7 +6,7 @@ import socket
 import sys
 from itertools import count, filterfalse
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -21,14 +21,24 @@ from dynamo.cli.setup.local_node import CONF_NAME, SECRET_VARIABLE, remember_con
 from dynamo.cli.setup.programs import run_node, start_command
 from dynamo.cli.setup.unit import processes_option
 from dynamo.cli.support.session import warn
+from dynamo.cli.support.terminal import print_message
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.login import read_piped_line
 from dynamo.client.node_list import is_loopback
 from dynamo.common.atomic_file import replace_file
 from dynamo.common.paths import exists
-
-if TYPE_CHECKING:
-    from dynamo.config import Config
+lazy from dynamo.config import Config, ConfigError
+lazy from dynamo.config.cluster_name import derive_name, discover_name
+lazy from dynamo.config.environment import referenced_variables
+lazy from dynamo.config.first_start import has_store, is_data_dir_unused, other_seeds
+lazy from dynamo.config.secret_files import has_literal_secrets, read_secrets
+lazy from dynamo.config.secret_folder import SecretFolder, new_secret
+lazy from dynamo.config.seed_inquiry import has_seed_named, probe_cluster_name, probe_seeds
+lazy from dynamo.config.store_memory import describe_lost_store
+lazy from dynamo.config.validation import is_text_setting
+lazy from dynamo.config.variables import as_template
+lazy from dynamo.config.yaml_file import load, resolve_config
+lazy from dynamo.config.yaml_text import dump_yaml, parse_yaml_value
 
 PORTS = {"api": 8001, "cluster": 7001, "s3": 9001}
 CLUSTER_VARIABLES = (
@@ -91,14 +101,11 @@ def command(
     command_line = start_command(conf)
     if exists(conf):
         raise Failure(
-            f"{conf} already exists. This command starts its node:\n    {command_line}\n"
-            "`dynamo expand` opens it to other machines. To reconfigure it, such as with another "
-            f"secret, rename {conf} first. Use the same name and data_dir, or the node will not "
-            "find its files."
+            t"{conf} already exists. This command starts its node:\n    {command_line}\n"
+            t"`dynamo expand` opens it to other machines. To reconfigure it, such as with another "
+            t"secret, rename {conf} first. Use the same name and data_dir, or the node will not "
+            t"find its files."
         )
-    # Imported lazily to keep startup fast.
-    from dynamo.config import ConfigError
-
     is_detected = not address
     address = check_address(address) if address else choose_address(seeds)
     name_setting = () if cluster is None else (f"cluster.name={cluster}",)
@@ -115,7 +122,7 @@ def command(
     except ConfigError as error:
         raise Failure(": ".join(filter(None, (error.key, error.problem))), EXIT_USAGE) from None
     except OSError as error:
-        raise Failure(f"{error.filename or conf} cannot be written: {error.strerror}.") from None
+        raise Failure(t"{error.filename or conf} cannot be written: {error.strerror}.") from None
     remember_conf(conf)
     _announce_config(conf, config)
     if not no_start:
@@ -130,10 +137,9 @@ def _announce_config(conf: str, config: Config) -> None:
         warn(warning)
     if config.listen.cluster.is_loopback:
         click.echo("`dynamo expand` can open the store to other machines later.", err=True)
-    click.echo(
-        f"Wrote {conf} for the node {config.node.name} of the cluster {config.cluster.name}. This "
-        f"command starts the node:\n    {start_command(conf)}",
-        err=True,
+    print_message(
+        t"Wrote {conf} for the node {config.node.name} of the cluster {config.cluster.name}. This "
+        t"command starts the node:\n    {start_command(conf)}"
     )
 
 
@@ -144,8 +150,6 @@ def _add_advertised_addresses(
 
     A port that is bound to one interface has that interface's address instead of a detected one.
     """
-    from dynamo.config.yaml_file import resolve_config
-
     user_addresses = values.get("advertise", {})
     default_addresses = {
         key: format_host_port(address, port) for key, port in PORTS.items() if values["listen"][key]
@@ -164,23 +168,16 @@ def _add_advertised_addresses(
 
 def _avoid_name_clash(conf: str, values: dict[str, Any], address: str) -> None:
     """Append the address to a new node's name if a seed has the same host name, as clones do."""
-    from dynamo.config.first_start import has_store, other_seeds
-    from dynamo.config.seed_inquiry import has_seed_named
-    from dynamo.config.yaml_file import resolve_config
-
     config = resolve_config(values, os.environ, Path(conf).absolute().parent, socket.gethostname())
     name = config.node.name
     is_new = name == socket.gethostname() and not has_store(config.node.data_dir)
     if is_new and has_seed_named(other_seeds(config), name):
         values["node"]["name"] = f"{name[:24]}-{re.sub(r'[.:]+', '-', address)[-39:]}"
-        click.echo(f"A member is named {name} already, so this node gets a longer name.", err=True)
+        print_message(t"A member is named {name} already, so this node gets a longer name.")
 
 
 def _enable_rebuilds(conf: str, values: dict[str, Any]) -> None:
     """Turn automatic rebuilds on for a new cluster. `dynamo invite` passes the setting on."""
-    from dynamo.config.first_start import has_store, other_seeds
-    from dynamo.config.yaml_file import resolve_config
-
     config = resolve_config(values, os.environ, Path(conf).absolute().parent, socket.gethostname())
     if not (other_seeds(config) or has_store(config.node.data_dir)):
         values.setdefault("repair", {}).setdefault("rebuild_after", REBUILD_AFTER)
@@ -188,10 +185,6 @@ def _enable_rebuilds(conf: str, values: dict[str, Any]) -> None:
 
 def _allow_local_clients(conf: str, values: dict[str, Any]) -> None:
     """Write `access: local` for a node on loopback, unless it might open a cluster with keys."""
-    from dynamo.config.first_start import other_seeds
-    from dynamo.config.seed_inquiry import probe_cluster_name, probe_seeds
-    from dynamo.config.yaml_file import resolve_config
-
     config = resolve_config(values, os.environ, Path(conf).absolute().parent, socket.gethostname())
     if config.access is not None or config.is_exposed:
         return
@@ -199,24 +192,14 @@ def _allow_local_clients(conf: str, values: dict[str, Any]) -> None:
     if not seeds or probe_seeds(seeds, probe_cluster_name(seeds) or "").has_no_keys:
         values["access"] = "local"
     else:
-        click.echo(
-            "This node will require access keys. If its cluster does not, add `access: local` to "
-            f"{conf}.",
-            err=True,
+        print_message(
+            t"This node will require access keys. If its cluster does not, add `access: local` to "
+            t"{conf}."
         )
 
 
 def _write_config(conf: str, values: dict[str, Any]) -> Config:
     """Write the configuration file and the secret. On error, remove the configuration again."""
-    from dynamo.config.environment import referenced_variables
-    from dynamo.config.first_start import has_store, is_data_dir_unused
-    from dynamo.config.schema import ConfigError
-    from dynamo.config.secret_files import has_literal_secrets
-    from dynamo.config.secret_folder import SecretFolder
-    from dynamo.config.store_memory import describe_lost_store
-    from dynamo.config.yaml_file import load, resolve_config
-    from dynamo.config.yaml_text import dump_yaml
-
     path = Path(conf).absolute()
     config = resolve_config(values, os.environ, path.parent, socket.gethostname())
     is_named = "name" in values.get("cluster", {})
@@ -254,11 +237,6 @@ def _choose_name_and_secret(config: Config, is_named: bool) -> tuple[str, str]:
     A new cluster gets a generated name, unless the user supplies the secret. In that case all nodes
     may be configured before any is running, so they keep the default name.
     """
-    from dynamo.config.cluster_name import derive_name, discover_name
-    from dynamo.config.first_start import has_store, other_seeds
-    from dynamo.config.secret_files import read_secrets
-    from dynamo.config.secret_folder import SecretFolder, new_secret
-
     name = config.cluster.name
     seeds = other_seeds(config)
     folder = config.node.data_dir
@@ -289,13 +267,11 @@ def _choose_name_and_secret(config: Config, is_named: bool) -> tuple[str, str]:
 
 def _store_secret(config: Config, secret: str) -> None:
     """Store the cluster secret. Back up any previous one: files may be encrypted with it."""
-    from dynamo.config.secret_folder import SecretFolder
-
     folder = SecretFolder(config.node.data_dir)
     if folder.read("cluster") not in (None, secret):
         backup_paths = (folder.path / f"cluster.{number}" for number in count(1))
         backup_path = (folder.path / "cluster").rename(next(filterfalse(exists, backup_paths)))
-        click.echo(f"This node had another secret. It is now in {backup_path}.", err=True)
+        print_message(t"This node had another secret. It is now in {backup_path}.")
     folder.write("cluster", f"{secret}\n")
 
 
@@ -303,10 +279,6 @@ def _build_settings(
     seeds: tuple[str, ...], name: str | None, address: str, settings: tuple[str, ...]
 ) -> dict[str, Any]:
     """Return the content of the configuration file."""
-    from dynamo.config.validation import is_text_setting
-    from dynamo.config.variables import as_template
-    from dynamo.config.yaml_text import parse_yaml_value
-
     listen_host = address if is_loopback(address) else wildcard_address(address)
     values: dict[str, Any] = {
         "node": {"name": as_template(name or "") or socket.gethostname()},

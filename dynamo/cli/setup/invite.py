@@ -6,6 +6,7 @@ from shlex import quote
 import click
 
 from dynamo.cli.setup.local_node import CONF_HELP, find_conf, load_conf, print_join_command
+from dynamo.cli.support.terminal import print_message
 from dynamo.client.failure import Failure
 
 
@@ -23,20 +24,19 @@ def command(conf: str | None) -> None:
     for address in (config.listen.cluster, config.advertise.cluster):
         if address.is_loopback:
             raise Failure(
-                f"Other machines cannot reach {address}. This command opens the store to them, "
-                "with TLS and keys, keeps all files, and prints how to add a node:\n"
-                f"    {expand_command}"
+                t"Other machines cannot reach {address}. This command opens the store to them, "
+                t"with TLS and keys, keeps all files, and prints how to add a node:\n"
+                t"    {expand_command}"
             )
     if not config.cluster.secret:
         raise Failure(
-            f"Neither {path} nor {config.node.data_dir} has the secret of the cluster. Run this "
-            "command as the node's user, with its DYNAMO_ variables. If the cluster has no secret, "
-            f"write `secret: [null]` under cluster, or give it one with:\n    {expand_command}"
+            t"Neither {path} nor {config.node.data_dir} has the secret of the cluster. Run this "
+            t"command as the node's user, with its DYNAMO_ variables. If the cluster has no secret, "
+            t"write `secret: [null]` under cluster, or give it one with:\n    {expand_command}"
         )
     if not config.cluster.secrets:
-        click.echo(
-            "This cluster has no secret, so anybody who reaches its nodes can read and change all "
-            f"files. This command gives it a secret, TLS and keys:\n    {expand_command}",
-            err=True,
+        print_message(
+            t"This cluster has no secret, so anybody who reaches its nodes can read and change all "
+            t"files. This command gives it a secret, TLS and keys:\n    {expand_command}"
         )
     print_join_command(config)

@@ -7,9 +7,11 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING
+lazy from importlib.metadata import PackageNotFoundError, distribution
+lazy from urllib.parse import unquote
 
 import click
+lazy from msgspec.structs import replace
 
 from dynamo.cli.setup.unit import DEFAULT_CONF
 from dynamo.client.failure import EXIT_USAGE, Failure
@@ -17,9 +19,10 @@ from dynamo.client.known_members import member_cache_file
 from dynamo.common.atomic_file import replace_file
 from dynamo.common.paths import exists
 from dynamo.runtime.systemd_service import add_service_variables
-
-if TYPE_CHECKING:
-    from dynamo.config import Config
+lazy from dynamo.config import Config, ConfigError, load
+lazy from dynamo.config.cluster_name import with_adopted_name
+lazy from dynamo.config.first_start import with_effective_secret
+lazy from dynamo.config.suggested_commands import format_invite_command, list_manual_steps
 
 CONF_NAME = "node.yaml"
 SECRET_VARIABLE = "DYNAMO_CLUSTER_SECRET"
@@ -62,11 +65,6 @@ def find_conf() -> str:
 
 def load_conf(path: str, environ: Mapping[str, str]) -> Config:
     """Load a configuration, including the node's stored secret. Raise `Failure` if invalid."""
-    # Imported lazily to keep startup fast.
-    from dynamo.config import ConfigError, load
-    from dynamo.config.cluster_name import with_adopted_name
-    from dynamo.config.first_start import with_effective_secret
-
     environ = add_service_variables(path, environ)
     try:
         config = load(path, host_name=socket.gethostname(), environ=environ)
@@ -77,10 +75,6 @@ def load_conf(path: str, environ: Mapping[str, str]) -> Config:
 
 def print_join_command(config: Config, introduction: str = "") -> None:
     """Print the command that adds a node, after its prerequisites and the `introduction`."""
-    from msgspec.structs import replace
-
-    from dynamo.config.suggested_commands import format_invite_command, list_manual_steps
-
     notes = list(list_manual_steps(config))
     if source := _install_source():
         command = f"pipx install {quote(source)}"
@@ -99,9 +93,6 @@ def print_join_command(config: Config, introduction: str = "") -> None:
 
 def _install_source() -> str:
     """Return the git URL or the wheel from which this program was installed (PEP 610), or ""."""
-    from importlib.metadata import PackageNotFoundError, distribution
-    from urllib.parse import unquote
-
     try:
         origin = json.loads(distribution("dynamo-node").read_text("direct_url.json") or "")
         url = str(origin["url"])

@@ -12,6 +12,11 @@ from typing import NamedTuple
 from dynamo.cli.support.session import warn
 from dynamo.common.paths import exists
 from dynamo.runtime.systemd_service import read_service_variables
+lazy from dynamo.config import ConfigError
+lazy from dynamo.config.environment import apply_overrides
+lazy from dynamo.config.yaml_file import resolve_config
+lazy from dynamo.config.yaml_text import parse_yaml, read_text
+lazy from dynamo.features.disks.folders import read_disk_list
 
 
 class ServicePaths(NamedTuple):
@@ -32,19 +37,14 @@ class ServiceUser(NamedTuple):
     def can_access(self, path: str, mode: int) -> bool:
         """Return True if the permission bits allow `mode`, as in `os.access`. Raise `OSError`."""
         status = os.stat(path)
-        shift = 6 if status.st_uid == self.user_id else 3 * (status.st_gid in self.group_ids)
+        shift = (
+            6 if status.st_uid == self.user_id else (3 if status.st_gid in self.group_ids else 0)
+        )
         return stat.S_IMODE(status.st_mode) >> shift & mode == mode
 
 
 def find_service_paths(conf: str, default_data_dir: str) -> ServicePaths:
     """Return the paths of a configuration. It need not exist yet, and errors only warn."""
-    # Imported lazily to keep startup fast.
-    from dynamo.config import ConfigError
-    from dynamo.config.environment import apply_overrides
-    from dynamo.config.yaml_file import resolve_config
-    from dynamo.config.yaml_text import parse_yaml, read_text
-    from dynamo.features.disks.folders import read_disk_list
-
     if not exists(conf, if_unknown=True):
         return ServicePaths(default_data_dir)
     environ = read_service_variables()
@@ -53,7 +53,7 @@ def find_service_paths(conf: str, default_data_dir: str) -> ServicePaths:
         config = resolve_config(values, environ, Path(conf).parent, socket.gethostname())
     except ConfigError as error:
         problem = ": ".join(filter(None, (error.key, error.problem)))
-        warn(f"The unit ignores the paths in {conf}: {problem}.")
+        warn(t"The unit ignores the paths in {conf}: {problem:lines}.")
         return ServicePaths(default_data_dir)
     folders = [config.node.data_dir, *config.node.disks]
     with suppress(OSError):

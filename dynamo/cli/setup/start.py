@@ -6,6 +6,7 @@ import click
 
 from dynamo.cli.setup.local_node import CONF_HELP, find_conf
 from dynamo.cli.setup.programs import run_node
+from dynamo.cli.support.terminal import print_message
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.runtime.systemd_service import UNIT_FILE, is_run_by
 
@@ -26,7 +27,7 @@ def command(conf: str | None) -> None:
                 raise
             run_node(None)
         _refuse_if_systemd_managed(conf)
-        click.echo(f"Starting the node of {conf}. Ctrl-C stops it.", err=True)
+        print_message(t"Starting the node of {conf}. Ctrl-C stops it.")
     run_node(conf)
 
 
@@ -34,7 +35,7 @@ def _refuse_if_systemd_managed(conf: str) -> None:
     """Raise `Failure` if systemd manages this node, which could not use another user's files."""
     if is_run_by(UNIT_FILE, conf):
         raise Failure(
-            f"The node of {conf} is a systemd service. Start it with:\n    systemctl start "
-            "dynamo\nTo run it in the foreground anyway, specify the file with --conf.",
+            t"The node of {conf} is a systemd service. Start it with:\n    systemctl start "
+            t"dynamo\nTo run it in the foreground anyway, specify the file with --conf.",
             EXIT_USAGE,
         )

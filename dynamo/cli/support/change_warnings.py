@@ -6,7 +6,6 @@ from dynamo.api.buckets import ChangedBucketJson
 from dynamo.api.settings import Settings
 from dynamo.cli.support.session import warn
 from dynamo.client.calls import Answer
-from dynamo.text.phrases import escape_control_chars
 
 
 def print_warnings(
@@ -17,4 +16,4 @@ def print_warnings(
     """Print the warnings, except for the settings that the user has already confirmed."""
     for warning in response.value.warnings or ():
         if warning.setting not in except_for:
-            warn(escape_control_chars(warning.message))
+            warn(t"{warning.message}")

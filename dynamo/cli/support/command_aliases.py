@@ -1,6 +1,7 @@
 """Subcommand aliases and suggestions for users of other S3 tools."""
 
 from collections.abc import Container, Iterable
+lazy from difflib import get_close_matches
 
 import click
 
@@ -35,8 +36,6 @@ class AliasGroup(click.Group):
 
 def unknown_command_message(name: str, command_names: Iterable[str]) -> str:
     """Return the error message for an unknown subcommand, with a suggestion."""
-    from difflib import get_close_matches
-
     suggestion = _SUGGESTIONS.get(name) or next(iter(get_close_matches(name, command_names, 1)), "")
     advice = (
         f"Did you mean `dynamo {suggestion}`?"

@@ -6,16 +6,13 @@ omitted, because file names are untrusted.
 
 import re
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 import click
+lazy from click.shell_completion import CompletionItem
 
 from dynamo import api
 from dynamo.api.route import Call
 from dynamo.cli.support.session import Session
-
-if TYPE_CHECKING:
-    from click.shell_completion import CompletionItem
 
 READ_TIMEOUT_S = 0.15
 NAMES_MAX = 100
@@ -51,8 +48,6 @@ def complete_path(ctx: click.Context, incomplete: str) -> list[CompletionItem[st
 
 def complete_any_path(ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:
     """Complete both paths in the store and local paths."""
-    from click.shell_completion import CompletionItem
-
     # The shell offers its own files only if no others follow.
     local_files = CompletionItem(incomplete, type="file")
     if incomplete.startswith((".", "/", "~")):
@@ -73,8 +68,6 @@ def _fetch[R](ctx: click.Context, call: Call[R]) -> R | None:
 
 
 def _make_completions(names: Iterable[str], incomplete: str) -> list[CompletionItem[str]]:
-    from click.shell_completion import CompletionItem
-
     return [
         CompletionItem(name)
         for name in names

@@ -24,7 +24,6 @@ from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.client.upload_source import ProgressCallback
 from dynamo.common.paths import is_dir
-from dynamo.text.phrases import escape_control_chars
 
 _SAFE_NAME_BYTES = 128
 _TEMP_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
@@ -91,9 +90,7 @@ class DownloadDirectory:
             os.makedirs(path or ".", exist_ok=True)
             self._folder_fd = os.open(path or ".", _FOLDER_FLAGS)
         except OSError as error:
-            raise Failure(
-                f"The directory {escape_control_chars(path)} cannot be used: {error.strerror}."
-            ) from None
+            raise Failure(t"The directory {path} cannot be used: {error.strerror}.") from None
 
     def close(self) -> None:
         with self._lock:
@@ -241,7 +238,7 @@ def _translate_disk_errors() -> Iterator[None]:
         if error.errno in _PATH_CONFLICT_ERRNOS:
             raise Failure(_PATH_CONFLICT) from None
         ends_all = error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EROFS)
-        raise Failure(f"The file cannot be written: {error.strerror}.", ends_all=ends_all) from None
+        raise Failure(t"The file cannot be written: {error.strerror}.", ends_all=ends_all) from None
 
 
 @contextmanager

@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from dynamo.cli.support.terminal import print_message
 from dynamo.text import quantities
 
 SECONDS_MAX = 1000 * 366 * 86400
@@ -45,7 +46,7 @@ class QuantityType(click.ParamType):  # type: ignore[type-arg]
 def warn_of_ambiguous_point(text: str) -> None:
     """Warn if the point in an accepted value may have been meant to separate thousands."""
     if warning := quantities.describe_ambiguous_point(text):
-        click.echo(f"Warning: {warning}", err=True)
+        print_message(t"Warning: {warning:lines}")
 
 
 def _read_duration(text: str) -> int:

@@ -10,6 +10,7 @@ from dynamo.client.calls import Answer
 from dynamo.client.failure import EXIT_NOT_FOUND, EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath, list_pages
+lazy from dynamo.cli.support.completion import complete_any_path, complete_path
 
 SCHEME = "s3://"
 """The optional prefix of a path in the store, as in other S3 tools."""
@@ -20,7 +21,7 @@ def parse_path(text: str) -> StoredPath:
     bucket, _, key = text.removeprefix(SCHEME).partition("/")
     if not bucket:
         raise Failure(
-            f"{text!r} has no bucket. Write BUCKET/KEY, without a slash before it.", EXIT_USAGE
+            t"{text!r} has no bucket. Write BUCKET/KEY, without a slash before it.", EXIT_USAGE
         )
     return StoredPath(bucket, key)
 
@@ -30,7 +31,7 @@ def parse_file_path(text: str) -> StoredPath:
     path = parse_path(text)
     if not path.key:
         raise Failure(
-            f"{text!r} does not name a file. Write BUCKET/KEY, such as photos/cat.jpg.", EXIT_USAGE
+            t"{text!r} does not name a file. Write BUCKET/KEY, such as photos/cat.jpg.", EXIT_USAGE
         )
     return path
 
@@ -90,7 +91,7 @@ def not_found_error(path: StoredPath, file_refusal: Failure | None = None) -> Fa
     if path.last_segment == ".":
         message = f"There is no file {path} (a dot). For the folder, leave out the dot."
         return Failure(message, EXIT_NOT_FOUND)
-    return Failure(f"There is no {path}.", EXIT_NOT_FOUND)
+    return Failure(t"There is no {path}.", EXIT_NOT_FOUND)
 
 
 class StoredPathType(click.ParamType):  # type: ignore[type-arg]
@@ -105,8 +106,6 @@ class StoredPathType(click.ParamType):  # type: ignore[type-arg]
     def shell_complete(
         self, ctx: click.Context, param: click.Parameter, incomplete: str
     ) -> list[click.shell_completion.CompletionItem[str]]:
-        from dynamo.cli.support.completion import complete_path
-
         return complete_path(ctx, incomplete)
 
 
@@ -125,8 +124,6 @@ class AnyPathType(click.ParamType):  # type: ignore[type-arg]
     def shell_complete(
         self, ctx: click.Context, param: click.Parameter, incomplete: str
     ) -> list[click.shell_completion.CompletionItem[str]]:
-        from dynamo.cli.support.completion import complete_any_path
-
         return complete_any_path(ctx, incomplete)
 
 

@@ -12,4 +12,4 @@ def warn_if_internal(url: str, remedy: str) -> None:
     names = re.findall(r"[\w.:-]+", os.environ.get("DYNAMO_ADVERTISE_NAMES", "").lower())
     host = urlsplit(url).hostname
     if names and host not in names:
-        warn(f"Other machines may not reach {host}. If they use {' or '.join(names)}, {remedy}.")
+        warn(t"Other machines may not reach {host}. If they use {' or '.join(names)}, {remedy}.")

@@ -50,7 +50,7 @@ def is_rejected(cluster: ClusterJson, name: str) -> bool:
 def require_reachable(cluster: ClusterJson, name: str) -> None:
     """Raise `Failure` if a node only seems to be down."""
     if is_rejected(cluster, name):
-        raise Failure(f"{describe_absence(cluster, name)} `dynamo doctor` says what to do.")
+        raise Failure(t"{describe_absence(cluster, name)} `dynamo doctor` says what to do.")
 
 
 def find_node(cluster: ClusterJson, name: str) -> MemberJson:
@@ -62,9 +62,9 @@ def find_node(cluster: ClusterJson, name: str) -> MemberJson:
         if name in _list_process_names(cluster, node):
             host = escape_control_chars(node.name)
             raise Failure(
-                f"{escape_control_chars(name)} is a process of {host}, and only a whole node "
-                f"can be named here. For fewer processes, lower node.processes on {host} and "
-                "restart it. For fewer disks, use `dynamo disk remove`.",
+                t"{name} is a process of {host}, and only a whole node "
+                t"can be named here. For fewer processes, lower node.processes on {host} and "
+                t"restart it. For fewer disks, use `dynamo disk remove`.",
                 EXIT_USAGE,
             )
     raise _unknown_name(cluster, name, "")
@@ -106,10 +106,8 @@ def _require_cluster_view(cluster: ClusterJson, name: str) -> None:
     """Raise `Failure` if the queried node knows nothing about the state of the named one."""
     if cluster.isolation and _host_of(name) != cluster.node:
         raise Failure(
-            escape_control_chars(
-                f"{cluster.isolation} This node therefore cannot tell whether {name} is up. "
-                "Choose another with --node, or run `dynamo doctor`."
-            ),
+            t"{cluster.isolation} This node therefore cannot tell whether {name} is up. "
+            t"Choose another with --node, or run `dynamo doctor`.",
             EXIT_TEMPFAIL,
         )
 

@@ -5,6 +5,7 @@ import re
 import sys
 from collections.abc import Callable, Sequence
 from functools import cached_property, wraps
+from string.templatelib import Template
 from typing import Any
 
 import click
@@ -18,6 +19,7 @@ from dynamo.client.network_errors import COMMAND_ADVICE, MEMBER_ADVICE, ErrorAdv
 from dynamo.client.node_client import READ_TIMEOUT_S, REAL_TIME, NodeClient, Timing
 from dynamo.client.node_list import DEFAULT_NODE, NodeList, display_url, node_url
 from dynamo.common.paths import exists
+from dynamo.text.phrases import render_template
 
 AUTHORITY_POLL_S = 0.5
 
@@ -113,12 +115,12 @@ class Session:
         if response.body:
             click.echo(response.body)
 
-    def report_result(self, response: NodeAnswer, message: str) -> None:
+    def report_result(self, response: NodeAnswer, message: str | Template) -> None:
         """With --json, print the response. Always print `message` on stderr, as it may warn."""
         if self.as_json:
             self.print_response(response)
         if message:
-            click.echo(message, err=True)
+            click.echo(render_template(message), err=True)
 
 
 def with_cluster(subcommand: Callable[..., Any]) -> Callable[..., Any]:
@@ -144,28 +146,30 @@ def with_cluster(subcommand: Callable[..., Any]) -> Callable[..., Any]:
 with_yes_option = click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
 
 
-def warn(warning: str) -> None:
+def warn(warning: str | Template) -> None:
     """Print a warning on stderr. Neither --yes nor --json suppresses it."""
-    click.echo(f"Warning: {warning}", err=True)
+    click.echo(f"Warning: {render_template(warning)}", err=True)
 
 
-def confirm_or_warn(warning: str, yes: bool = False) -> None:
+def confirm_or_warn(warning: str | Template, yes: bool = False) -> None:
     """Ask on a terminal, and only warn a script. For commands that scripts run without --yes."""
     if not yes and sys.stdin.isatty() and sys.stderr.isatty():
-        click.confirm(f"{warning} Continue?", abort=True, err=True)
+        click.confirm(f"{render_template(warning)} Continue?", abort=True, err=True)
     else:
         warn(warning)
 
 
-def confirm(prompt: str, yes: bool, *, is_warning: bool = False) -> None:
+def confirm(prompt: str | Template, yes: bool, *, is_warning: bool = False) -> None:
     """Prompt for confirmation, and raise unless the user agrees.
 
     `yes` skips the prompt. Its text is still printed if it has several sentences or
     `is_warning` is set.
     """
+    prompt = render_template(prompt)
     if yes:
         if is_warning or re.search(r"[.?!]\s|\n", prompt):
-            warn(f"{prompt.removesuffix(' Go on?').removesuffix(' Continue?')} Confirmed by --yes.")
+            question = prompt.removesuffix(" Go on?").removesuffix(" Continue?")
+            warn(t"{question:lines} Confirmed by --yes.")
         return
     if not sys.stdin.isatty():
         message = f"{prompt} Cannot prompt without a terminal. If you are sure, add --yes."

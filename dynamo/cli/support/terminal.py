@@ -4,12 +4,17 @@ import os
 import shutil
 import sys
 from collections.abc import Sequence
+from string.templatelib import Template
 from typing import Any
 
 import click
+lazy from rich import progress
+lazy from rich.console import Console
+lazy from rich.table import Table
+lazy from rich.text import Text
 
 from dynamo.client.node_client import Timing
-from dynamo.text.phrases import escape_control_chars
+from dynamo.text.phrases import escape_control_chars, render_template
 
 BAR_AFTER_S = 1.0
 """The delay before a progress bar appears."""
@@ -57,10 +62,6 @@ def _draw_table(
     right: Sequence[str],
     wrapped: Sequence[str],
 ) -> None:
-    from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
-
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="dim")
     for index, title in enumerate(header):
         table.add_column(
@@ -117,9 +118,6 @@ class ProgressBar:
 
 
 def _start_bar(in_bytes: bool) -> Any:
-    from rich import progress
-    from rich.console import Console
-
     columns: list[Any] = [
         progress.TextColumn("{task.description}", markup=False),
         progress.BarColumn(bar_width=30),
@@ -139,6 +137,11 @@ def _start_bar(in_bytes: bool) -> Any:
     return display
 
 
-def print_message(message: str) -> None:
-    """Print untrusted text to stderr, escaping control characters."""
-    click.echo(escape_control_chars(message), err=True)
+def say(text: str | Template, *, err: bool = False) -> None:
+    """Print a line. A template has its values escaped, and a string all its control characters."""
+    line = escape_control_chars(text) if isinstance(text, str) else render_template(text)
+    click.echo(line, err=err)
+
+
+def print_message(message: str | Template) -> None:
+    say(message, err=True)

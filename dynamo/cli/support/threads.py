@@ -2,7 +2,8 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
-from threading import Lock, Thread
+from itertools import takewhile
+from threading import Thread, serialize_iterator
 
 CONCURRENT_CALLS = 8
 
@@ -29,19 +30,14 @@ def run_in_threads[T](
     Each thread calls `make_worker()` once to get its per-item function. The first exception stops
     all threads and is re-raised.
     """
-    iterator = iter(items)
-    lock = Lock()
+    iterator = serialize_iterator(items)
     errors = list[BaseException]()
 
     def run_worker() -> None:
         try:
             worker = make_worker()
-            while not errors:
-                with lock:
-                    item = next(iterator, lock)
-                if item is lock:
-                    return
-                worker(item)  # type: ignore[arg-type]
+            for item in takewhile(lambda _: not errors, iterator):
+                worker(item)
         except BaseException as error:
             errors.append(error)
 

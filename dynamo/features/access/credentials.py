@@ -104,7 +104,9 @@ class WrongSignature(AccessDenied):
                 "and the other signed headers must arrive unchanged too. The client has signed "
                 + render_names(names, limit=32)
             )
-        cause = "The secret of the key is wrong" + (", the URL was changed" * signature.is_link)
+        cause = "The secret of the key is wrong" + (
+            ", the URL was changed" if signature.is_link else ""
+        )
         super().__init__(
             "wrong_signature",
             f"The signature does not match the request. {cause}, or a proxy has changed "

@@ -59,7 +59,9 @@ class KeyLimits:
         if memory.used <= bytes_max:
             return  # Total usage is within the limit, so this key's is too.
         channels = request.site.connections.list_by_key(request.channel.key_id)
-        sizes = (channel.charged_bytes + LARGE_READ * channel.is_busy for channel in channels)
+        sizes = (
+            channel.charged_bytes + (LARGE_READ if channel.is_busy else 0) for channel in channels
+        )
         if any(total > bytes_max for total in accumulate(sizes)):
             memory.refused += 1
             _refuse(request, "memory budget")

@@ -137,7 +137,7 @@ class FeedReader:
                 )
                 now = self._clock.seconds()
                 if outcome.changes or now >= started_at + max(
-                    wait_s, PAGE_BUDGET_S * outcome.has_more
+                    wait_s, (PAGE_BUDGET_S if outcome.has_more else 0)
                 ):
                     break
                 if outcome.has_more:

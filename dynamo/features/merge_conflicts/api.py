@@ -33,8 +33,7 @@ class MergeConflictsApi:
     @serve(app, api.preview_merge)
     @describe("Cluster", balancing="repeat", errors=_CONSENT_ERRORS)
     async def preview_merge(self, request: Request, query: api.ConsentQuery) -> api.MergePreview:
-        preview = await self.consent.preview(query.get("keep", ""), query.get("address", ""))
-        return preview
+        return await self.consent.preview(query.get("keep", ""), query.get("address", ""))
 
     @serve(app, api.merge_stores)
     @describe("Cluster", balancing="once", errors=_CONSENT_ERRORS)

@@ -6,7 +6,6 @@ the bucket's name, which prevents another migration.
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 import attrs
 import msgspec
@@ -53,9 +52,7 @@ from dynamo.kernel.model.merging.merged_settings import Settings, write_settings
 from dynamo.kernel.model.names import check_bucket
 from dynamo.kernel.wire.protocol import OLDEST
 from dynamo.text.bucket_kinds import S3_PROPERTIES
-
-if TYPE_CHECKING:
-    from dynamo.features.migration.settings import SettingsConverter
+lazy from dynamo.features.migration.settings import SettingsConverter
 
 NOT_EMPTY = (
     "This cluster has a bucket of that name with files. A migration takes over only an empty one."
@@ -227,8 +224,6 @@ class BucketMigrations:
     def _make_converter(
         self, bucket: Bucket, source: SourceIdentity, feed_position: str = ""
     ) -> SettingsConverter:
-        from dynamo.features.migration.settings import SettingsConverter
-
         coordinator = self.coordinator
         start_id = coordinator.replicas.rng.randbytes(4).hex()
         return SettingsConverter(

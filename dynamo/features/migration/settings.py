@@ -160,7 +160,7 @@ class SettingsConverter:
         if name != POLICY or self.source.is_minio or properties.document(POLICY):
             return
         policy = parse_new_policy(text, self.bucket)
-        reasons = [_PUBLIC_POLICY] * policy.is_public
+        reasons = [_PUBLIC_POLICY] if policy.is_public else []
         if any(statement.effect == "deny" for statement in policy.statements):
             reasons.append(_DENYING_POLICY)
         if reasons:

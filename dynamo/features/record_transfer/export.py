@@ -54,7 +54,7 @@ def _list_pieces(version: Version) -> tuple[StoredPiece, ...]:
         sizes = version.sizes[: bisect_left([*accumulate(version.sizes)], version.size) + 1]
     else:
         full_chunks, remainder = divmod(version.size, version.chunk_size)
-        sizes = (version.chunk_size,) * full_chunks + (remainder,) * bool(remainder)
+        sizes = (version.chunk_size,) * full_chunks + ((remainder,) if remainder else ())
     return tuple(map(StoredPiece, version.chunks, sizes, strict=False)) if version.size else ()
 
 

@@ -82,14 +82,13 @@ class RestoreApi:
         )
         may_have_gaps = is_folder and as_of_ms is not None and as_of_ms < complete_since_ms
         retention_days = retention.noncurrent_days(key, is_folder=is_folder)
-        content = api.RestoredJson(
+        return api.RestoredJson(
             files=files,
             next=next_key,
             as_of=None if as_of_ms is None else timestamp(as_of_ms),
             whole_since=timestamp(complete_since_ms) if may_have_gaps else None,
             kept_days=None if retention_days == inf else int(retention_days),
         )
-        return content
 
 
 def _check_params(params: api.RestoreJson) -> None:

@@ -4,7 +4,6 @@ import hashlib
 import hmac
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -22,9 +21,7 @@ from dynamo.kernel.model.formats.metadata import CHECKSUM_META_PREFIX
 from dynamo.rest.digests import Checksum, DigestClaim, DigestVerifyingBody, decode_digest
 from dynamo.runtime.byte_source import ByteSource
 from dynamo.runtime.worker_threads import Executor
-
-if TYPE_CHECKING:  # The API port uses this module too.
-    from dynamo.features.s3.call import S3Call
+lazy from dynamo.features.s3.call import S3Call
 
 _SHA256 = re.compile(rb"[0-9a-f]{64}")
 _MD5_BYTES = 16
@@ -36,7 +33,7 @@ class DeclaredDigests(msgspec.Struct, frozen=True):
     claims: Sequence[DigestClaim] = ()
     """Digests that are verified but not stored: Content-MD5 and the signed payload hash."""
 
-    checksums: Mapping[str, str] = {}
+    checksums: Mapping[str, str] = frozendict()
     """Base64 checksums to verify and store, by algorithm."""
 
     trailer_algorithm: str | None = None

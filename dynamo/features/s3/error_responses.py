@@ -20,7 +20,7 @@ def xml_error_response(
     error: BaseException,
     resource: str,
     request_id: str,
-    fields: Mapping[bytes, bytes] = {},
+    fields: Mapping[bytes, bytes] = frozendict(),
 ) -> HttpResponse:
     """Return the response for an error. `fields` are the headers of the request."""
     status, code = status_and_code_of(error)

@@ -69,7 +69,7 @@ class SecretApi:
             next_ca = derive_client_ca_pems(
                 local_secrets.current.secrets[:1], self.cluster
             ).decode()
-        state = api.SecretStateJson(
+        return api.SecretStateJson(
             change.step,
             waits_for,
             excluded_hosts,
@@ -80,4 +80,3 @@ class SecretApi:
             self.has_own_ca,
             change.requires_proof,
         )
-        return state

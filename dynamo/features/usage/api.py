@@ -71,8 +71,7 @@ class UsageApi:
             for bucket, fields in _describe_rows(buckets, bucket_histories)
         ]
         started = _list_started(replies)
-        usage = api.UsageJson(WINDOW_S, STEP_S, key_rows, bucket_rows, silent_nodes, started)
-        return usage
+        return api.UsageJson(WINDOW_S, STEP_S, key_rows, bucket_rows, silent_nodes, started)
 
 
 _Histories = dict[str, list[api.UsageCountsJson]]

@@ -157,7 +157,8 @@ class MerkleTreeResponder:
                 is_comparable = self.read_dependencies.is_recovery_stalled(
                     pair, is_paused=self.headroom.is_paused
                 )
-            incomplete_partitions += [partition] * (is_recovering and is_comparable)
+            if is_recovering and is_comparable:
+                incomplete_partitions.append(partition)
             local_root = self.merkle_index.root(op.copies, partition) if is_comparable else b""
             roots.append(local_root)
             if local_root and peer_root:

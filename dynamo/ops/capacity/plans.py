@@ -68,7 +68,7 @@ class SpacePlanner:
     in_thread: Executor
 
     async def measure(
-        self, coded_files: ErasureCodingForecast, new_copies: Mapping[str, int] = {}
+        self, coded_files: ErasureCodingForecast, new_copies: Mapping[str, int] = frozendict()
     ) -> StoredData:
         """Return the present data. `new_copies` has the planned factors, by bucket name."""
         buckets = list(self.buckets.live.values())

@@ -148,7 +148,7 @@ class OperatorApi:
         evicted_hosts = group_by_host(read_evicted_statuses(self.view))
         changes = self.kernel.cluster.ring_changes
         progress = change_progress(self.kernel)
-        cluster_json = api.ClusterJson(
+        return api.ClusterJson(
             cluster=self.kernel.settings.cluster.name,
             node=host_of(self.view.name),
             process=self.view.name,
@@ -170,7 +170,6 @@ class OperatorApi:
             paused_transfers=progress.paused,
             evicted_down_since={host: self._find_down_time(host) for host in evicted_hosts},
         )
-        return cluster_json
 
     def _find_down_time(self, host: str) -> str:
         env = self.kernel.env

@@ -289,10 +289,7 @@ class RingApi:
             ) from None
         detail = f"{summary}. GET /v1/cluster shows the progress under `change`."
         node = host_of(self.view.name)
-        started_change = api.StartedChangeJson(
-            "Success", node, layout.version, layout.stage, detail
-        )
-        return started_change
+        return api.StartedChangeJson("Success", node, layout.version, layout.stage, detail)
 
     async def _compute_plan(self, work: Callable[[], api.PlanJson]) -> api.PlanJson:
         """Compute a plan in a thread. Raise `Overloaded` if another is being computed.

@@ -204,7 +204,7 @@ class HealthSnapshotter:
         self._had_address |= not is_missing
         has_peers = any(host_of(name) != host_of(view.name) for name in view.peers.by_name)
         is_unused = is_missing and has_peers and not view.layout_host.was_reached_over_tcp()
-        is_never_reached = self._debounce("address", "unused" * is_unused, NEVER_REACHED_S)
+        is_never_reached = self._debounce("address", "unused" if is_unused else "", NEVER_REACHED_S)
         return bool(is_never_reached) or (is_missing and has_peers and self._had_address)
 
     def _count_partitions(self, availability: ClusterAvailability) -> Partitions:

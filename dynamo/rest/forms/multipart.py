@@ -105,7 +105,7 @@ class MultipartFormReader:
         boundary: str,
         parts_max: int = PARTS_MAX,
         supported: frozenset[bytes] = SUPPORTED_ON_PART,
-        request_headers: Mapping[bytes, bytes] = {},
+        request_headers: Mapping[bytes, bytes] = frozendict(),
     ) -> None:
         """`supported` lists the headers that a part may have (see `reject_unsupported_headers`).
 

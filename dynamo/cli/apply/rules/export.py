@@ -90,7 +90,7 @@ class _Exporter:
                 omissions.append("policy")
             if any(grant.bucket == ALL_BUCKETS for grant in key.rights):
                 omissions.append("grants in the bucket named *")
-            self._report(f"key {key_id}", omissions + ["email"] * bool(key.email))
+            self._report(f"key {key_id}", omissions + (["email"] if key.email else []))
             if "policy" in omissions:
                 # Without its Deny statements, a copy of the key might be allowed more.
                 self.warnings.append(f"The file cannot create the key {key_id} without its policy.")

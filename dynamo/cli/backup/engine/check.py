@@ -41,8 +41,8 @@ def require_intact(repo: BackupRepository, time_ms: int) -> None:
     for _, is_damage, message in find_faults(repo, [time_ms]):
         if is_damage:
             raise Failure(
-                f"The snapshot {snapshot_file_name(time_ms)} is damaged, so nothing was pruned. "
-                f"{message} Run `dynamo backup check`, then `dynamo backup make`."
+                t"The snapshot {snapshot_file_name(time_ms)} is damaged, so nothing was pruned. "
+                t"{message:lines} Run `dynamo backup check`, then `dynamo backup make`."
             )
 
 

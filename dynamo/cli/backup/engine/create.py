@@ -86,10 +86,10 @@ class BackupRun:
             self._buckets = {state.bucket.name: state for state in base.buckets}
             if set(base.catalog.births).isdisjoint(catalog.births) and not is_new_cluster:
                 raise Failure(
-                    f"{self.repo.path} contains the backup of another cluster, named "
-                    f"{base.catalog.cluster}. Nothing was changed. Use a separate directory. "
-                    "If this cluster was restored from this backup and replaces the old one, "
-                    "add --new-cluster."
+                    t"{self.repo.path} contains the backup of another cluster, named "
+                    t"{base.catalog.cluster}. Nothing was changed. Use a separate directory. "
+                    t"If this cluster was restored from this backup and replaces the old one, "
+                    t"add --new-cluster."
                 )
             if base.catalog.births != catalog.births:
                 self._buckets = {n: replace(b, position="") for n, b in self._buckets.items()}

@@ -62,7 +62,7 @@ def check_exclusions(
             matches = get_close_matches(name, sorted(saved_names), 1)
             advice = f"Did you mean {matches[0]!r}?" if matches else "See `dynamo bucket ls`."
             raise Failure(
-                f"Nothing was saved, because --exclude {name!r} names no bucket. {advice}",
+                t"Nothing was saved, because --exclude {name!r} names no bucket. {advice}",
                 EXIT_NOT_FOUND,
             )
         warnings.add(f"The excluded bucket {name} no longer exists.")

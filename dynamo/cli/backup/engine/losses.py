@@ -14,7 +14,7 @@ def describe_loss(repo: BackupRepository, old: BucketState, new: BucketState | N
     """Describe the loss if most of a bucket is gone, or return "". New files do not offset it."""
     name = old.bucket.name
     if new is None or new.bucket.created_ms != old.bucket.created_ms:
-        return f"the bucket {name}" + " (a new one has its name)" * (new is not None)
+        return f"the bucket {name}" + (" (a new one has its name)" if new is not None else "")
     totals = pages.sum_totals(repo, [old])
     lost_files = lost_bytes = 0
     with suppress(BackupFileDamaged):

@@ -118,8 +118,8 @@ class Pruner:
         times = self.repo.list_snapshots()
         if missing_times := self.repo.list_missing_snapshots(times):
             raise Failure(
-                f"Nothing was pruned. {describe_missing_snapshots(self.repo, missing_times)} "
-                f"{missing_snapshot_advice(self.repo)}"
+                t"Nothing was pruned. {describe_missing_snapshots(self.repo, missing_times)} "
+                t"{missing_snapshot_advice(self.repo)}"
             )
         return times
 
@@ -188,7 +188,7 @@ class _LiveBlobMarker:
             ]
         except BackupFileDamaged as error:
             raise Failure(
-                f"Nothing was pruned, because {error} is damaged. Run `dynamo backup check`."
+                t"Nothing was pruned, because {error:lines} is damaged. Run `dynamo backup check`."
             ) from None
 
     def measure_expired(

@@ -323,7 +323,7 @@ def _require_new_directory(path: Path) -> None:
     absolute_path = path.resolve()
     if not is_dir(absolute_path.parent):
         raise Failure(
-            f"The directory {path.parent} does not exist. Is its disk mounted?", EXIT_NOT_FOUND
+            t"The directory {path.parent} does not exist. Is its disk mounted?", EXIT_NOT_FOUND
         )
     for mount_point in _list_mount_points(FSTAB) - _list_mount_points(MOUNTS):
         if absolute_path.is_relative_to(mount_point) and not os.path.ismount(mount_point):
@@ -336,8 +336,8 @@ def _require_new_directory(path: Path) -> None:
         if PIECES in foreign_files:
             raise _missing_header_error(path)
         raise Failure(
-            f"{path} has other files, such as {min(foreign_files)!r}. "
-            "Use an empty or a new directory.",
+            t"{path} has other files, such as {min(foreign_files)!r}. "
+            t"Use an empty or a new directory.",
             EXIT_USAGE,
         )
 
@@ -385,15 +385,15 @@ def _read_headers(path: Path) -> dict[str, cipher.BackupHeader]:
             newer_format = error
     if newer_format is not None and not headers:
         raise Failure(
-            f"The backup in {path} has format {newer_format}, and this release reads formats up to "
-            f"{cipher.FORMAT}. Install a later release."
+            t"The backup in {path} has format {newer_format}, and this release reads formats up to "
+            t"{cipher.FORMAT}. Install a later release."
         )
     return headers
 
 
 def _unlock(path: Path, read_passphrase: PassphraseReader) -> cipher.BackupCipher:
     if not _has_header(path):
-        raise Failure(f"{path} has no backup. Is its disk mounted?", EXIT_NOT_FOUND)
+        raise Failure(t"{path} has no backup. Is its disk mounted?", EXIT_NOT_FOUND)
     header = next(iter(_read_headers(path).values()), None)
     if header is None:
         raise _missing_header_error(path)
@@ -409,9 +409,9 @@ def _unlock(path: Path, read_passphrase: PassphraseReader) -> cipher.BackupCiphe
 
 def _missing_header_error(path: Path) -> Failure:
     return Failure(
-        f"{path / HEADERS[0]} and its copy are missing, damaged or not readable by this user. The "
-        "backup cannot be decrypted without one of them. Recover the file from any copy of the "
-        "backup."
+        t"{path / HEADERS[0]} and its copy are missing, damaged or not readable by this user. The "
+        t"backup cannot be decrypted without one of them. Recover the file from any copy of the "
+        t"backup."
     )
 
 
@@ -421,7 +421,7 @@ def _list_directory(folder: Path) -> list[str]:
     except FileNotFoundError:
         return []
     except OSError as error:
-        raise Failure(f"{folder} cannot be read: {error.strerror}.", ends_all=True) from None
+        raise Failure(t"{folder} cannot be read: {error.strerror}.", ends_all=True) from None
 
 
 def _list_snapshot_times(folder: Path) -> list[int]:
@@ -435,7 +435,7 @@ def _read_file(file: Path) -> bytes:
     try:
         return file.read_bytes()
     except PermissionError:
-        raise Failure(f"This user may not read {file}.", EXIT_DENIED, ends_all=True) from None
+        raise Failure(t"This user may not read {file}.", EXIT_DENIED, ends_all=True) from None
     except OSError:
         return b""
 
@@ -466,11 +466,13 @@ def _convert_write_errors(root: Path) -> Iterator[None]:
     except OSError as error:
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):
             message = f"{error.filename or root} cannot be written: {error.strerror}."
-            raise Failure(f"{message} The remaining snapshots are intact.", ends_all=True) from None
+            raise Failure(
+                t"{message:lines} The remaining snapshots are intact.", ends_all=True
+            ) from None
         raise Failure(
-            f"{root} cannot be written: {error.strerror}. Earlier snapshots are intact. Free some "
-            "space, and run the command again. To delete old snapshots, use "
-            f"`dynamo backup prune {shlex.quote(str(root))}`, if necessary with a shorter --keep.",
+            t"{root} cannot be written: {error.strerror}. Earlier snapshots are intact. Free some "
+            t"space, and run the command again. To delete old snapshots, use "
+            t"`dynamo backup prune {shlex.quote(str(root))}`, if necessary with a shorter --keep.",
             code=DISK_FULL,
             ends_all=True,
         ) from None

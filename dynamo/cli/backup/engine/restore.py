@@ -136,8 +136,8 @@ class RestoreRun:
                     self._restore_bucket(state, desired, desired.name in empty_buckets)
         if self.progress.counts["made private"]:
             warn(
-                f"The access of anonymous clients to {self.options.bucket} is not copied. "
-                "For a public copy, restore under a new name with --public."
+                t"The access of anonymous clients to {self.options.bucket} is not copied. "
+                t"For a public copy, restore under a new name with --public."
             )
         return self.progress.counts
 
@@ -308,7 +308,7 @@ class RestoreRun:
                     "restore them with --as NAME, and then run: "
                     f"dynamo cp -r --skip-unchanged {quote(source)} {quote(path)}"
                 )
-            warn(f"To make the saved versions in {path} current, {order}{advice}")
+            warn(t"To make the saved versions in {path} current, {order}{advice}")
 
     def finish_bucket(
         self, desired: SavedBucket, target: SavedBucket, *, is_recorded: bool
@@ -327,8 +327,8 @@ class RestoreRun:
                 ]
             ):
                 warn(
-                    f"{desired.name} existed already, so --active does not start its saved "
-                    f"{render_names(missing_labels)}. Add them again if you need them."
+                    t"{desired.name} existed already, so --active does not start its saved "
+                    t"{render_names(missing_labels)}. Add them again if you need them."
                 )
             return
         documents = {
@@ -350,9 +350,9 @@ def _require_compatible(desired: SavedBucket, existing: SavedBucket) -> None:
     """Raise `Failure` unless a saved bucket can be restored into this existing bucket."""
     advice = "It is unchanged. To restore a copy, name the bucket and add --as NAME."
     if existing.created_ms != desired.created_ms:
-        raise Failure(f"The cluster has another bucket of this name, with files. {advice}")
+        raise Failure(t"The cluster has another bucket of this name, with files. {advice}")
     if missing_settings := restoring.missing_settings(desired, existing):
         raise Failure(
-            f"The saved files need {render_names(missing_settings)}, which the bucket lacks. "
-            f"{advice}"
+            t"The saved files need {render_names(missing_settings)}, which the bucket lacks. "
+            t"{advice}"
         )

@@ -158,8 +158,8 @@ class AccessRestorer:
             key_id for key_id, plan in self._keys.items() if plan.status == "absent"
         ]:
             warn(
-                f"Only a restore without a bucket name creates the missing keys: "
-                f"{render_names(absent_keys)}."
+                t"Only a restore without a bucket name creates the missing keys: "
+                t"{render_names(absent_keys)}."
             )
         self._retire_tokens()
 
@@ -186,10 +186,10 @@ class AccessRestorer:
             if existing is None or existing.is_deleted:
                 self.progress.count("keys", int(not desired.is_deleted))
             elif desired.is_deleted:
-                warn(f"The key {key_id} is revoked, because the backup records its revocation.")
+                warn(t"The key {key_id} is revoked, because the backup records its revocation.")
                 return
             elif changed_fields := self._compare_keys(existing, desired):
-                warn(f"The key {key_id} gets its {changed_fields} from the backup, which is newer.")
+                warn(t"The key {key_id} gets its {changed_fields} from the backup, which is newer.")
         if plan.status == "conflict":
             (self._report_failure if self._is_full_restore else warn)(
                 f"The cluster has its own key {key_id}, and keeps it. Its secret or policy differs "
@@ -199,9 +199,9 @@ class AccessRestorer:
         elif saved_entry is None or not self._is_full_restore:
             return
         elif plan.status == "revoked":
-            warn(f"The key {key_id} is not restored, because it was revoked after the snapshot.")
+            warn(t"The key {key_id} is not restored, because it was revoked after the snapshot.")
         elif changed_fields := self._compare_keys(saved_entry, desired or existing or saved_entry):
-            warn(f"The key {key_id} keeps changes to its {changed_fields} made after the snapshot.")
+            warn(t"The key {key_id} keeps changes to its {changed_fields} made after the snapshot.")
 
     def _compare_keys(self, first: EntryState, second: EntryState) -> str:
         """List the fields that differ between two states of an access key."""
@@ -209,7 +209,7 @@ class AccessRestorer:
         new = decode_key(second.content)
         labels = [label for f, label in _KEY_FIELDS.items() if getattr(old, f) != getattr(new, f)]
         return render_names(
-            ["secret"] * (self._secret_of(first) != self._secret_of(second)) + labels
+            (["secret"] if self._secret_of(first) != self._secret_of(second) else []) + labels
         )
 
     def _retire_tokens(self) -> None:
@@ -279,7 +279,7 @@ class AccessRestorer:
             if outcome == "added":
                 self.progress.count("rules" if name.startswith(TRUST_PREFIX) else "issuers")
             elif outcome in _TRUST_OUTCOMES:
-                warn(f"{_describe_entry(name)} {_TRUST_OUTCOMES[outcome]}")
+                warn(t"{_describe_entry(name)} {_TRUST_OUTCOMES[outcome]}")
 
     def restore_unplanned_entries(
         self, entries: Iterable[SavedEntry], bucket: OfBucket | None
@@ -297,14 +297,14 @@ class AccessRestorer:
             saved_entry = history.selected.entries[b""].get(name)
             revoked_at = max(history.revoked[""][name], self._cluster.revoked[""][name])
             if saved_entry is not None and saved_entry.made <= revoked_at:
-                warn(f"{_describe_entry(name)} is not restored, because it was deleted since.")
+                warn(t"{_describe_entry(name)} is not restored, because it was deleted since.")
             elif not self._is_dry_run:
                 latest_entry = SavedEntry(name, history.targets.get(name, entry).content)
                 request = EntriesToRestore((latest_entry,), of=bucket)
                 differs = "differs" in self._client.restore_entries(request)
                 if (differs or latest_entry != entry) and not name.startswith(BOOTSTRAP_PREFIX):
                     warn(
-                        f"{_describe_entry(name)} keeps a change that was made after the snapshot."
+                        t"{_describe_entry(name)} keeps a change that was made after the snapshot."
                     )
 
     def is_saved_bucket(self, saved: SavedBucket, target: SavedBucket | None) -> bool:
@@ -347,15 +347,15 @@ class AccessRestorer:
             (latest_revision, saved_revision), is_exact=desired == backup_settings
         )
         for difference in _compare_settings(settings.settings_of(saved), desired):
-            warn(f"Access to {saved.name} was restricted after the snapshot: {difference}")
+            warn(t"Access to {saved.name} was restricted after the snapshot: {difference}")
         if (
             not cluster_settings
             and target is None
             and cluster.is_from_cluster(snapshot.catalog.births)
         ):
             warn(
-                f"The cluster no longer has the last access settings of {saved.name}. If they were "
-                "restricted after the last backup, restrict them again."
+                t"The cluster no longer has the last access settings of {saved.name}. If they were "
+                t"restricted after the last backup, restrict them again."
             )
         if name != saved.name:
             denials = self._build_confining_statements(saved.name, name)
@@ -404,8 +404,8 @@ class AccessRestorer:
                     f"The bucket policy of {new_name} gets a Deny, so that the key gains no access."
                 )
             warn(
-                f"The policy of the key {key_id} treats {old_name} and {new_name} differently. "
-                f"{effect}"
+                t"The policy of the key {key_id} treats {old_name} and {new_name} differently. "
+                t"{effect}"
             )
         return [
             statement for key_id in sorted(denials_by_key) for statement in denials_by_key[key_id]
@@ -427,10 +427,10 @@ class AccessRestorer:
                 request = EntriesToRestore(of=OfBucket(name, target.id), access=change)
                 self._client.restore_entries(request)
             for difference in _compare_settings(current_settings, change.wanted):
-                warn(f"{name} gets newer access settings: {difference}")
+                warn(t"{name} gets newer access settings: {difference}")
             current_settings = change.wanted
         for difference in _compare_settings(desired, current_settings):
-            warn(f"{name} keeps its current access settings: {difference}")
+            warn(t"{name} keeps its current access settings: {difference}")
         plans = list(
             self._grants.plan(GrantScope(saved.name, saved.id), GrantScope(name, target.id))
         )
@@ -439,8 +439,8 @@ class AccessRestorer:
             and settings.intersect_settings(name, current_settings, desired) != current_settings
         ):
             raise Failure(
-                f"The bucket grants more access than {saved.name} did, so nothing was restored "
-                "into it. Choose another name with --as."
+                t"The bucket grants more access than {saved.name} did, so nothing was restored "
+                t"into it. Choose another name with --as."
             )
         self._apply_grants(plans, name)
         if existing is None:
@@ -453,8 +453,8 @@ class AccessRestorer:
         entry = self._cluster.entries[b""].get(key_entry_name(owner))
         if owner and (entry is None or entry.is_deleted):
             warn(
-                f"{bucket.name} belongs to the access key {owner}, which this cluster lacks. "
-                "`dynamo key allow` gives another key access."
+                t"{bucket.name} belongs to the access key {owner}, which this cluster lacks. "
+                t"`dynamo key allow` gives another key access."
             )
 
     def list_keys_not_in_snapshot(self) -> list[str]:

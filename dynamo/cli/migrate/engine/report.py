@@ -131,6 +131,7 @@ class Report:
         with self._lock:
             if line in messages:
                 return False
-            messages += [line] * (len(messages) < KEPT_MESSAGES_MAX)
+            if len(messages) < KEPT_MESSAGES_MAX:
+                messages.append(line)
             print_message(prefix + line)
             return True

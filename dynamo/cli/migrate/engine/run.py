@@ -58,7 +58,7 @@ class MigrationRun:
         known_names = {*self._source_buckets, *unfinished_names}
         if unknown_names := set(self.selection) - known_names:
             names = escape_control_chars(format_names(unknown_names))
-            raise Failure(f"The source shows this key no bucket {names}.", EXIT_NOT_FOUND)
+            raise Failure(t"The source shows this key no bucket {names}.", EXIT_NOT_FOUND)
         identity = context.store.identity
         may_begin = bool(self.selection) or all(
             bucket.has_source(identity)
@@ -75,8 +75,8 @@ class MigrationRun:
         for name in sorted(self._source_buckets.keys() & targets.keys()):
             if (site_id := targets[name].site_id) and site_id == store.read_site_id(name):
                 raise Failure(
-                    f"{store.identity.url} is this cluster itself, so nothing was changed. Give "
-                    "the address of the old store, or remove the job that runs this command."
+                    t"{store.identity.url} is this cluster itself, so nothing was changed. Give "
+                    t"the address of the old store, or remove the job that runs this command."
                 )
 
     def _select_bucket(self, name: str, target: TargetBucket | None, *, may_begin: bool) -> None:
@@ -169,7 +169,11 @@ class MigrationRun:
                 step(sync)
             except SourceError as error:
                 self.context.store.list_buckets()  # This ends the run if the source is down.
-                advice = " Run the command again when the source is healthy." * error.is_temporary
+                advice = (
+                    " Run the command again when the source is healthy."
+                    if error.is_temporary
+                    else ""
+                )
                 sync.report.fail(
                     f"It could not be read, so it stays unfinished. {error}{advice}",
                     is_temporary=error.is_temporary,

@@ -65,7 +65,7 @@ class SourceError(Exception):
     def to_failure(self, advice: str = "") -> Failure:
         """Return a failure that ends the run. `advice` is for an error that is not temporary."""
         if self.is_temporary:
-            return Failure(f"{self} {_RETRY_ADVICE}", EXIT_TEMPFAIL, ends_all=True)
+            return Failure(t"{self} {_RETRY_ADVICE}", EXIT_TEMPFAIL, ends_all=True)
         status = EXIT_DENIED if self.is_denial else EXIT_FAILURE
         return Failure(f"{self} {advice}".strip(), status, ends_all=True)
 
@@ -235,8 +235,8 @@ class SourceClient:
         except NetworkError as error:
             if error.is_untrusted:
                 raise Failure(
-                    f"The certificate of {self.url.origin} is not trusted, or has another name. "
-                    "Give its authority with --source-ca FILE.",
+                    t"The certificate of {self.url.origin} is not trusted, or has another name. "
+                    t"Give its authority with --source-ca FILE.",
                     ends_all=True,
                 ) from None
             raise SourceError(
@@ -250,9 +250,9 @@ def _explain_error(error: ErrorResponse, status: int) -> SourceError | Failure:
     if error.code in KEY_CODES:
         subject = "session token has expired, or" if error.code in TOKEN_CODES else "key"
         return Failure(
-            f"{message} The source's {subject} is not valid. Put a valid key into "
-            "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, if it is temporary, AWS_SESSION_TOKEN. "
-            "Then run the command again.",
+            t"{message:lines} The source's {subject} is not valid. Put a valid key into "
+            t"AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, if it is temporary, AWS_SESSION_TOKEN. "
+            t"Then run the command again.",
             EXIT_DENIED,
             ends_all=True,
         )

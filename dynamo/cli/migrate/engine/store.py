@@ -117,7 +117,7 @@ class SourceStore:
         except SourceError as error:
             raise error.to_failure(_KEY_ADVICE) from None
         except ValueError as error:
-            raise Failure(f"The source's list of buckets {error}.", ends_all=True) from None
+            raise Failure(t"The source's list of buckets {error:lines}.", ends_all=True) from None
 
     def read_site_id(self, bucket: str) -> str:
         """Return a bucket's unique id, or "" if the source runs other software. Raise `Failure`."""

@@ -254,7 +254,7 @@ class VersionTransfer:
                     yield item, result.reason
                 elif attempt == ATTEMPTS:
                     # No file is given up because the cluster is unwell.
-                    raise Failure(f"The cluster cannot store a file. {result.reason}")
+                    raise Failure(t"The cluster cannot store a file. {result.reason}")
                 else:
                     failed_items.append(item)
             items = failed_items

@@ -34,7 +34,7 @@ def summarize_permissions(permissions: Permissions) -> list[str]:
         elif is_denied:
             activities = "not " + render_names(verbs, len(verbs)).replace(" and ", " or ")
         else:
-            activities = ", ".join(verbs[:-1]) + " and " * (len(verbs) > 1) + verbs[-1]
+            activities = ", ".join(verbs[:-1]) + (" and " if len(verbs) > 1 else "") + verbs[-1]
         opening = f"For names that begin with {prefix!r}, may" if prefix else "May"
         sentences.append(f"{opening} {activities}{restriction}.")
     if not possible_activities and not any(text.startswith(_NOTHING) for text in sentences):

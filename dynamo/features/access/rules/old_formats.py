@@ -34,7 +34,7 @@ def _depends_on_anonymous_id(statement: Statement) -> bool:
     if any(KEYS_OF_ANONYMOUS.intersection(list_variables(text)) for text in statement.texts()):
         return True
     return any(
-        condition.holds(lambda key: [ANONYMOUS] * (key in KEYS_OF_ANONYMOUS))
+        condition.holds(lambda key: [ANONYMOUS] if key in KEYS_OF_ANONYMOUS else [])
         != condition.holds_if_absent
         for condition in statement.conditions
         if condition.key in KEYS_OF_ANONYMOUS

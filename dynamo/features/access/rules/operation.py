@@ -85,9 +85,9 @@ class Arguments(msgspec.Struct, frozen=True, kw_only=True):
     creates_object: bool = True
     """False for the creation and the parts of a multipart upload."""
 
-    tags: Mapping[str, str] = {}
+    tags: Mapping[str, str] = frozendict()
     canned_acl: str | None = None
-    grants: Mapping[Permission, str] = {}
+    grants: Mapping[Permission, str] = frozendict()
     """Grantees, in the syntax of the `x-amz-grant-*` headers."""
 
     grantees: frozenset[str] = frozenset()

@@ -3,12 +3,11 @@
 See "Mapping of ACL permissions and access policy permissions" in the AWS documentation.
 """
 
-from typing import TYPE_CHECKING, Literal, get_args
+from typing import Literal, get_args
 
 import attrs
 
-if TYPE_CHECKING:  # The CLI parses policies, and should not load the kernel.
-    from dynamo.features.access.rules.access_table import Action
+lazy from dynamo.features.access.rules.access_table import Action
 
 Permission = Literal["READ", "WRITE", "READ_ACP", "WRITE_ACP", "FULL_CONTROL"]
 """ACL permissions. `FULL_CONTROL` includes all others."""

@@ -174,9 +174,9 @@ def _describe_unserved(statuses: Statuses, messages: TargetMessages) -> ProblemT
 
 def _describe_refusals(statuses: Statuses, messages: TargetMessages) -> ProblemText:
     count = sum(delivery.refused for delivery in statuses)
-    files = "more than " * any(status.has_more_refused for status in statuses) + format_count(
-        count, "file"
-    )
+    files = (
+        "more than " if any(status.has_more_refused for status in statuses) else ""
+    ) + format_count(count, "file")
     examples = format_examples(
         [f"{status.bucket}/{key}" for status in statuses for key in status.refused_keys], count
     )

@@ -86,7 +86,7 @@ def _describe_damage(deliveries: Statuses, messages: TargetMessages) -> ProblemT
 def _advise_on_gaps(mirrors: Statuses) -> str:
     """Return the remedy for gaps. One without example keys may be that of a two-way mirror."""
     may_have_files_back = any(mirror.gap_ms and not mirror.gap_keys for mirror in mirrors)
-    return _MESSAGES.after_gap + f" {_TWO_WAY_ADVICE}" * may_have_files_back
+    return _MESSAGES.after_gap + (f" {_TWO_WAY_ADVICE}" if may_have_files_back else "")
 
 
 def describe_gap(status: DeliveryStatus) -> str:
@@ -109,7 +109,7 @@ def _describe_lost_copies(deliveries: Statuses, messages: TargetMessages) -> Pro
 
 def describe_conflicts(status: DeliveryStatus) -> str:
     """Explain to the operator which files a mirror skips as conflicts, and why."""
-    files = "at least " * status.has_more_held + format_count(status.held, "file")
+    files = ("at least " if status.has_more_held else "") + format_count(status.held, "file")
     file_list = f"{files} of {status.bucket}: {format_examples(status.held_keys, status.held)}."
     if status.is_stopped:
         return (

@@ -31,7 +31,7 @@ class FailedRequestInfo(NamedTuple):
 
     method: str = ""
     key: str = ""
-    query: Mapping[str, str] = {}
+    query: Mapping[str, str] = frozendict()
     key_id: str = ""
     is_temporary: bool = False
     """True if the access key has a session token."""
@@ -105,7 +105,7 @@ def _describe_missing_permission(request: FailedRequestInfo) -> str:
     query = request.query
     verb = {"GET": "Get", "HEAD": "Get", "DELETE": "Delete"}.get(method, "Put")
     if request.key:
-        action = verb + "Object" + "Version" * ("versionId" in query)
+        action = verb + "Object" + ("Version" if "versionId" in query else "")
         action += "Tagging" if "tagging" in query else ""
         advice = f"The key needs the permission s3:{action} on the target."
         return f"{advice} {_ENCRYPTION_ADVICE}" if action == "PutObject" else advice
@@ -114,7 +114,7 @@ def _describe_missing_permission(request: FailedRequestInfo) -> str:
     if method == "PUT":
         return "The target bucket does not exist. Create it, or grant the key s3:CreateBucket."
     prefix = query.get("prefix", "")
-    message = f"The key needs the permission s3:ListBucket{'Versions' * ('versions' in query)} for "
+    message = f"The key needs the permission s3:ListBucket{'Versions' if 'versions' in query else ''} for "
     if prefix:
         return f"{message}the prefix {prefix!r}."
     return f"{message}the whole bucket. If it is limited to one prefix, mirror BUCKET/PREFIX."

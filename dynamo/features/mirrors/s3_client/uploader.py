@@ -235,7 +235,7 @@ class Uploader:
             is_possible = bool(target_tags) or await self.probes.probe_tagging(key, tags)
         if not is_possible:
             self.workarounds.omissions.add(
-                "tags" + " (or the key may not read them)" * (response.status == 403)
+                "tags" + (" (or the key may not read them)" if response.status == 403 else "")
             )
         return "different" if is_possible else "lacking"
 

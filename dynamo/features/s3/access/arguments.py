@@ -6,7 +6,6 @@ body, from the source of a copy, or from the creation of a multipart upload.
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from dynamo.features.access.request_values import decode_value, normalize_count, normalize_etags
 from dynamo.features.access.rules.operation import NO_ARGUMENTS, Arguments
@@ -15,10 +14,7 @@ from dynamo.features.s3.errors import S3Error
 from dynamo.features.s3.xml import read_date
 from dynamo.features.tags.rules import OBJECT_TAGS_MAX, decode_tags
 from dynamo.rest.conditional_requests import WRITE_PRECONDITIONS
-
-if TYPE_CHECKING:  # The API port uses this module too.
-    from dynamo.features.s3.call import S3Call
-
+lazy from dynamo.features.s3.call import S3Call
 
 _SSE_HEADER = b"x-amz-server-side-encryption"
 _SSE_C_HEADERS = frozenset((_SSE_HEADER + b"-customer-algorithm",))

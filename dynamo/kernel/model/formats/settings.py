@@ -33,7 +33,7 @@ BOOKKEEPING = (
 """The entries that are no settings, because the cluster writes them for itself."""
 
 MergeRule = Literal["withhold", "older", "older silently", "either", "combine"]
-"""What a bucket gets if two merging clusters disagree (`dynamo.kernel.model.merging.merged_settings`).
+"""What a bucket gets if two merging clusters disagree (`merging.merged_settings`).
 
 withhold         the default, which deletes, shares and sends nothing
 older            the older cluster's value

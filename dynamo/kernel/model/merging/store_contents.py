@@ -88,7 +88,8 @@ def describe_collisions(collisions: Sequence[Collision]) -> str:
         names.setdefault(kind, []).append(name if kind == "credential" else repr(name))
     credentials = names.pop("credential", [])
     groups = [
-        f"the {kind}{'s' * (len(names[kind]) > 1)} {format_names(names[kind])}" for kind in names
+        f"the {kind}{'s' if len(names[kind]) > 1 else ''} {format_names(names[kind])}"
+        for kind in names
     ]
     sentences = [f"Both have used {', and '.join(groups)}."] if groups else []
     if credentials:

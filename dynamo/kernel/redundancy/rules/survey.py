@@ -70,9 +70,9 @@ class Survey:
     """True if there are buckets, and none of them has the default replication factor."""
 
     reports: Mapping[str, MemberReport]
-    schemes: Mapping[bytes, FragmentPlacement] = {}
-    bucket_names: Mapping[bytes, str] = {}
-    deleted_buckets: Mapping[bytes, int] = {}
+    schemes: Mapping[bytes, FragmentPlacement] = frozendict()
+    bucket_names: Mapping[bytes, str] = frozendict()
+    deleted_buckets: Mapping[bytes, int] = frozendict()
     """The generation of each bucket in `bucket_names` that is deleted but not purged."""
 
     locked_buckets: frozenset[bytes] = frozenset()

@@ -342,7 +342,7 @@ class RecordStore(RecordReader):
     # Chunks.
 
     def discard_chunks(
-        self, digests: Sequence[bytes], stale_references: Mapping[bytes, int] = {}
+        self, digests: Sequence[bytes], stale_references: Mapping[bytes, int] = frozendict()
     ) -> Deferred[None]:
         """Apply `delete_unused` to chunks. Pinned ones are deleted when they are released."""
         return Deferred.fromCoroutine(self._discard_chunks(digests, stale_references))

@@ -112,4 +112,4 @@ def _describe_tradeoff(relief: LowerQuorumSuggestion) -> str:
 
 
 def _format_buckets(names: Sequence[str]) -> str:
-    return f"bucket{'s' * (len(names) > 1)} {format_names(map(repr, names))}"
+    return f"bucket{'s' if len(names) > 1 else ''} {format_names(map(repr, names))}"

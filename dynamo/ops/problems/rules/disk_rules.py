@@ -51,7 +51,7 @@ def _describe_disk(disk: DiskState, node: str) -> str:
 def _disk_failure_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     disk = snapshot.disk
     node = snapshot.name
-    impact = f"{node} cannot store anything{' on it' * disk.is_listed}."
+    impact = f"{node} cannot store anything{' on it' if disk.is_listed else ''}."
     if snapshot.peers:
         impact += " Other nodes store its writes as hints."
     repair_remedy = Remedy(
@@ -131,7 +131,7 @@ def _space_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
         if disk.full or disk.is_reserve_low:
             yield _spare_directory_problem(disk, node)
     elif disk.full:
-        impact = f"{node} cannot store new files{' on it' * disk.is_listed}."
+        impact = f"{node} cannot store new files{' on it' if disk.is_listed else ''}."
         if not is_failing:
             impact += (
                 " It still serves reads and deletes, because it reserves the last "

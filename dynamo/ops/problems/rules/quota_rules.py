@@ -24,8 +24,8 @@ def describe_quota(bucket: Bucket, used_bytes: int, *, is_exact: bool) -> Proble
         BUCKET_NEAR_QUOTA,
         "note",
         name,
-        f"Bucket {name!r} {'is full: it ' * (is_exact and percent >= 100)}uses "
-        f"{'about ' * (not is_exact)}{percent} % of its quota of {format_size(max_bytes)}.",
+        f"Bucket {name!r} {'is full: it ' if is_exact and percent >= 100 else ''}uses "
+        f"{'about ' if not is_exact else ''}{percent} % of its quota of {format_size(max_bytes)}.",
         f"Uploads that would exceed the quota are refused. {uploads} uploads count too.",
         (
             Remedy(

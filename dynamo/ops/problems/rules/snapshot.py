@@ -439,4 +439,4 @@ class HealthSnapshot:
             options += " --cacert ca.pem"
         if self.has_tls or self.requires_keys:
             options += ' -H "Authorization: Bearer $DYNAMO_ADMIN_TOKEN"'
-        return f"curl{options} http{'s' * self.has_tls}://{self.api}{path}"
+        return f"curl{options} http{'s' if self.has_tls else ''}://{self.api}{path}"
