@@ -212,11 +212,11 @@ pictures: $(STAMP) ## regenerate the console screenshots in the README and the m
 	@$(BIN)/python -m docs.pictures.take
 
 # Files of an earlier build would get into the package again.
-package: $(NODE_STAMP) ## build the package dynamo-node, in dist/
-	@rm -rf build/lib build/bdist.* dist
-	$(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir dist .
+package: $(NODE_STAMP) ## build the packages dynamo-node and dynamo-client, in dist/
+	@rm -rf build/lib build/bdist.* client/build dist
+	$(BIN)/python -m pip wheel --quiet --no-deps --wheel-dir dist . ./client
 
-release: $(STAMP) ## build the wheel, the sdist and the chart in dist/; TAG=vX.Y.Z checks the release list
+release: $(STAMP) ## build the wheels, the sdist and the chart in dist/; TAG=vX.Y.Z checks the release list
 	@$(BIN)/python -m tools.release $(if $(TAG),--tag "$(TAG)")
 
 constraints: $(MUTATIONS_STAMP) $(DOCS_STAMP) ## write the versions of all packages here to constraints.txt
@@ -225,7 +225,7 @@ constraints: $(MUTATIONS_STAMP) $(DOCS_STAMP) ## write the versions of all packa
 		$(BIN)/python -m pip freeze --all --exclude pip --exclude-editable; } > constraints.txt
 
 clean: ## remove the environment, caches and the demo's data
-	rm -rf $(VENV) $(LOWEST) $(CLIENTS) $(DEPLOY_TOOLS) $(RECIPES) .venv-bench .venv-tools build dist *.egg-info data/n[1-9]* conf/*.store twisted/plugins/dropin.cache
+	rm -rf $(VENV) $(LOWEST) $(CLIENTS) $(DEPLOY_TOOLS) $(RECIPES) .venv-bench .venv-tools build dist *.egg-info client/build client/*.egg-info data/n[1-9]* conf/*.store twisted/plugins/dropin.cache
 	rm -rf .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache _trial_temp
 	find dynamo sim tests -type d -name __pycache__ -prune -exec rm -rf {} +
 

@@ -116,3 +116,9 @@ def test_no_private_name_of_a_library_is_imported() -> None:
 def test_only_the_image_needs_its_init_process() -> None:
     needed, tools = requirements()
     assert "dumb-init" in set(map(_plain, tools)) - set(map(_plain, needed))
+
+
+def test_the_client_allows_the_same_versions_as_the_node() -> None:
+    of_client = re.findall(r'"(\w+>=[^"]+)"', (ROOT / "client/setup.py").read_text())
+    assert len(of_client) == 3
+    assert set(of_client) <= set(requirements()[0])

@@ -1,7 +1,6 @@
 """Merges the problems that several nodes report.
 
-Problems are the JSON objects of `GET /v1/problems`. Commands apply the same rules to the nodes that
-they ask themselves.
+Commands apply the same rules to the nodes that they ask themselves.
 """
 
 from collections.abc import Container, Iterable, Mapping
@@ -40,7 +39,7 @@ _SEVERITY_RANKS = {"bad": 0, "warn": 1}
 
 def rank_severity(problem: BaseProblemJson) -> int:
     """Return a sort key that puts the worst problem first."""
-    return _SEVERITY_RANKS.get(problem["severity"], 2)
+    return _SEVERITY_RANKS.get(problem.severity, 2)
 
 
 def merge_reports[P: BaseProblemJson](
@@ -50,7 +49,7 @@ def merge_reports[P: BaseProblemJson](
     problems = list(known_problems)
     known_keys = set(map(_identify_problem, problems))
     for name in sorted(reports):
-        own_problems = [p for p in reports[name] if p["about"] == name or p["about"] not in nodes]
+        own_problems = [p for p in reports[name] if p.about == name or p.about not in nodes]
         new_problems = (p for p in own_problems if _identify_problem(p) not in known_keys)
         problems += (_attribute_outage(problem, name) for problem in new_problems)
         known_keys.update(map(_identify_problem, own_problems))
@@ -59,15 +58,15 @@ def merge_reports[P: BaseProblemJson](
 
 def _attribute_outage[P: BaseProblemJson](problem: P, node: str) -> P:
     """Name the node that has lost its quorum, because the others may still have one."""
-    if problem["code"] != "quorum_lost":
+    if problem.code != "quorum_lost":
         return problem
     return msgspec.structs.replace(problem, says=f"{node} reports: {problem.says}")
 
 
 def _identify_problem(problem: BaseProblemJson) -> object:
     """Return what two nodes' reports of the same problem share. Countdowns differ slightly."""
-    is_shared = problem["code"].startswith(MAINTENANCE_PREFIXES)
-    return (problem["code"], problem["about"]) if is_shared else problem["says"]
+    is_shared = problem.code.startswith(MAINTENANCE_PREFIXES)
+    return (problem.code, problem.about) if is_shared else problem.says
 
 
 def make_unknown_problem(node: str, state: str) -> BaseProblemJson:

@@ -1,7 +1,4 @@
-"""Collects and describes cluster health for `dynamo status`, `doctor` and `wait`.
-
-Members and problems are the JSON objects of `GET /v1/cluster` and `GET /v1/problems`.
-"""
+"""Collects and describes cluster health for `dynamo status`, `doctor` and `wait`."""
 
 import re
 import shlex

@@ -97,8 +97,8 @@ def choose_url(session: Session, endpoint: AdvertisedEndpoint) -> str:
         "its certificate does not cover that address" if is_verified else "belongs to another store"
     )
     print_message(
-        t"{advertised_url} {problem:lines}. If clients use another address, such as a published port or "
-        t"a load balancer's, give it with --s3."
+        t"{advertised_url} {problem:lines}. If clients use another address, such as a "
+        t"published port or a load balancer's, give it with --s3."
     )
     return advertised_url
 

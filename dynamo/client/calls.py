@@ -65,7 +65,7 @@ def decode_reply[R](body: bytes, reply_type: type[R]) -> R:
     except msgspec.ValidationError as error:
         raise Failure(
             f"The response is not what this program expects: {escape_control_chars(str(error))}. "
-            "Check that this is the address of a node, and that the program is not older than it."
+            "Check that the address is that of a node, and that the program is not older than it."
         ) from None
     except ValueError, RecursionError:
         raise Failure(_NOT_JSON) from None

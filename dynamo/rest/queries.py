@@ -45,13 +45,15 @@ def parse_urlencoded(encoded: bytes, code: str) -> Parameters:
 def read_query[Q](
     request: Request, query_type: type[Q], ignored: re.Pattern[bytes] | None = None
 ) -> Q:
-    """Return the query's parameters. Reject unknown ones, unless they match `ignored`."""
-    parsers, required = _compile(cast(type, query_type))
-    texts = dict.fromkeys(required, "")
-    if request.head.query:
-        texts |= _read_texts(request, parsers, ignored)
-    values = {}
-    for name, text in texts.items():
+    """Return the query's parameters. Reject unknown ones, unless they match `ignored`.
+
+    A handler refuses the lack of a `Required` one itself, after it has checked the permissions.
+    """
+    values: dict[str, object] = {}
+    if not request.head.query:
+        return cast(Q, values)
+    parsers = _compile(cast(type, query_type))
+    for name, text in _read_texts(request, parsers, ignored).items():
         parse, expected = parsers[name]
         values[name] = parse(text)
         if values[name] is None:
@@ -103,11 +105,9 @@ def _parameter_error(detail: str, unknown_name: str = "") -> BadRequest:
 
 
 @cache
-def _compile(query_type: type) -> tuple[dict[str, _Parser], list[str]]:
-    """Return the parser of each parameter, and the names of the required ones."""
+def _compile(query_type: type) -> dict[str, _Parser]:
     fields = cast(inspect.TypedDictType, inspect.type_info(query_type)).fields
-    parsers = {field.name: _make_parser(field.type) for field in fields}
-    return parsers, [field.name for field in fields if field.required]
+    return {field.name: _make_parser(field.type) for field in fields}
 
 
 def _make_parser(kind: inspect.Type, maximum: int = NUMBER_MAX) -> _Parser:

@@ -218,7 +218,7 @@ def test_leave_asks_the_node_itself_and_follows_the_change(store: ScriptedNode) 
     result = run_command("ring", "leave", "n3", "--yes", url=store.url, time=time)
     assert (result.exit_code, len(time.slept)) == (0, 2)
     assert result.stderr.endswith("n3 has left the ring.\n")
-    assert sent(store, "POST") == [{"force": False}]
+    assert sent(store, "POST") == [{}]
 
 
 def test_change_that_would_be_rejected_is_not_submitted(store: ScriptedNode) -> None:

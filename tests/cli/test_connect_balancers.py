@@ -6,11 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from dynamo.api.cluster import MemberJson
 from dynamo.cli.balancers import haproxy
 from dynamo.cli.balancers.discovery import UNKNOWN_NAME, find_upstreams
 from dynamo.cli.balancers.upstreams import Upstream, Upstreams
 from dynamo.cli.commands import connect
 from dynamo.config.client_certificates import issue_server_certificate
+from tests.support.replies import build
 from tests.support.scripted_node import member, run_command
 
 CONF = Path(__file__).parents[2] / "conf"
@@ -47,7 +49,9 @@ def test_haproxy_waits_as_long_for_a_tls_handshake_as_for_a_response():
 
 
 def test_node_names_become_distinct_words():
-    nodes = find_upstreams([member("a b"), member("a#b")], is_https=False).nodes
+    nodes = find_upstreams(
+        [build(MemberJson, member(name)) for name in ("a b", "a#b")], is_https=False
+    ).nodes
     assert [node.name for node in nodes] == ["a_b", "a_b_"]
 
 
@@ -68,7 +72,7 @@ def test_remote_nodes_are_verified_by_a_name_that_all_cover(monkeypatch, handsha
         return issue_server_certificate("secret", "demo", outcome, 1.7e9).certificate.decode()
 
     monkeypatch.setattr(ssl, "get_server_certificate", get_certificate)
-    members = [member(f"n{port}", api=f"192.0.2.1:{port}") for port in (1, 2)]
+    members = [build(MemberJson, name=f"n{port}", api=f"192.0.2.1:{port}") for port in (1, 2)]
     assert find_upstreams(members, is_https=False).tls_name == name
 
 

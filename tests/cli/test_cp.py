@@ -237,7 +237,7 @@ def test_wrong_bytes_are_not_accepted(store: ScriptedNode) -> None:
 
 def test_the_versions_of_a_file_are_listed(store: ScriptedNode) -> None:
     version = {"node": "n1", "modified": "2027-01-15T07:30:00Z", "size": 3_400_000, "etag": "x"}
-    versions = [{"id": "n1.5", **version}, {"id": "n2.1", **version}]
+    versions = [{"id": name, "clock": {}, **version} for name in ("n1.5", "n2.1")]
     store.prepare(CAT, Reply(300, {"versions": versions, "context": "x"}))
     result = run_command("cp", "photos/cat.jpg", ".", url=store.url)
     assert result.exit_code == 1

@@ -32,7 +32,7 @@ def test_undecodable_argument_is_reported(store):
 
 
 def test_a_response_of_another_program_gives_no_traceback(store):
-    store.prepare("GET /v1/buckets", Reply(200, {"hello": "world"}))
+    store.prepare("GET /v1/buckets", Reply(200, b'{"hello": "world"}'))
     done = run_process(store, "ls")
     assert (done.returncode, done.stderr.count(b"\n")) == (1, 1)
     assert b"Check that the address is that of a node" in done.stderr

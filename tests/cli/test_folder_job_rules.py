@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 from blake3 import blake3
 
+from dynamo.api.files import FilePageJson
 from dynamo.cli.copying import etags
 from dynamo.cli.copying.concurrency import LARGE_FILES_MAX, WINDOW_MIN, FileWindow
 from dynamo.cli.copying.exclusions import Exclusions
@@ -16,6 +17,7 @@ from dynamo.cli.copying.listing_cursor import ListingCursor
 from dynamo.cli.copying.local_files import walk_files
 from dynamo.client.paths import StoredPath
 from dynamo.kernel.model.formats.parts import unquoted_s3_etag
+from tests.support.replies import build
 from tests.support.scripted_node import FakeTime
 
 NAMES = [".env", "[id].js", "a.tmp", "log.1", "log/x/y.gz", "log/z.gz", "src/.env", "src/log"]
@@ -82,7 +84,11 @@ def test_a_cursor_finds_keys_in_any_order_and_sorted_ones_with_each_page_once():
     def fetch_page(start_after):
         requests.append(start_after)
         rest = [key for key in stored if key > start_after]
-        return {"objects": [{"key": k} for k in rest[:10]], "next": rest[9] if rest[10:] else None}
+        return build(
+            FilePageJson,
+            objects=[{"key": k} for k in rest[:10]],
+            next=rest[9] if rest[10:] else None,
+        )
 
     cursor = ListingCursor(fetch_page)
     assert [key for key in keys if cursor.find_file(key)] == stored

@@ -16,13 +16,13 @@ def rows(store: ScriptedNode, *options: str) -> list[str]:
 
 def test_status_has_one_row_for_a_host_and_its_processes_on_request(store: ScriptedNode) -> None:
     add_host(store, liveness="dead")
-    head = "NODE ZONE STATE DISK REPLICAS HINTS VERSION PROCESSES"
-    host = f"n2 z1 1 of 2 processes down – 30 – {__version__} 2"
+    head = "NODE ZONE STATE DISK REPLICAS HINTS VERSION PROCESSES PING SYNC P99"
+    host = f"n2 z1 1 of 2 processes down – 30 – {__version__} 2 – – –"
     assert rows(store) == [head, host, "n1 is healthy (--all lists all nodes)"]
     assert rows(store, "--processes")[2:] == [
         host,
-        f"n2 healthy – 10 – {__version__}",
-        f"n2/2 down – 20 – {__version__}",
+        f"n2 healthy – 10 – {__version__} – – –",
+        f"n2/2 down – 20 – {__version__} – – –",
     ]
 
 

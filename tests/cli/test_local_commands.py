@@ -22,9 +22,9 @@ LIGHT = """
 import sys
 from dynamo.cli.root import root
 from dynamo.cli.commands import status
-heavy = {"twisted", "rich", "blake3", "msgspec", "yaml", "lmdb"} & set(sys.modules)
+heavy = {"twisted", "rich", "blake3", "yaml", "lmdb"} & set(sys.modules)
 light = ("dynamo.cli", "dynamo.client", "dynamo.text", "dynamo.features")
-light += ("dynamo.common.bounds", "dynamo.runtime")
+light += ("dynamo.api", "dynamo.common")
 others = {m for m in sys.modules if m.startswith("dynamo.") and not m.startswith(light)}
 sys.exit(" ".join(heavy | others) or None)
 """

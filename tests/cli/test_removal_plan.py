@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from dynamo.api.files import ListedFileJson
 from dynamo.cli.copying import sources
 from dynamo.cli.copying.options import JobOptions
 from dynamo.cli.copying.sources import Sources, find_cover
@@ -12,6 +13,7 @@ from dynamo.cli.path_lookup import StoredFile
 from dynamo.cli.removal.files import Removal
 from dynamo.cli.support.path_arguments import not_found_error, parse_path
 from dynamo.client.failure import EXIT_DENIED, Failure
+from tests.support.replies import build
 
 NAMES = ["both", "both/x", "in/a", "in/b.log", "in/sub/c", "top"]
 CLIENT = object()
@@ -21,7 +23,7 @@ CLIENT = object()
 def _store(monkeypatch):
     def list_folder(client, folder):
         assert client is CLIENT
-        return [{"key": name} for name in NAMES if name.startswith(folder.key)]
+        return [build(ListedFileJson, key=name) for name in NAMES if name.startswith(folder.key)]
 
     def resolve_path(client, path, verb, *, recursive, assumes_file):
         assert (recursive, assumes_file) == (True, verb == "copy")

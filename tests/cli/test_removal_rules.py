@@ -2,14 +2,15 @@
 
 import pytest
 
-from dynamo.cli.removal.rules import can_be_replaced, is_locked, select_old_versions
+from dynamo.cli.removal.rules import Entry, can_be_replaced, is_locked, select_old_versions
+from tests.support.replies import build
 
 
 def make_entries(key, kinds):
     """List a file with a letter for each version: version, empty, marker or unreadable."""
     sizes = {"v": 1, "e": 0, "m": None, "u": None}
     return [
-        {"key": key, "id": str(i), "latest": not i, "deleted": kind == "m", "size": sizes[kind]}
+        build(Entry, key=key, id=str(i), latest=not i, deleted=kind == "m", size=sizes[kind])
         for i, kind in enumerate(kinds)
     ]
 
@@ -23,7 +24,7 @@ def make_entries(key, kinds):
 )
 def test_only_a_readable_successor_makes_a_version_old(kinds, old_ids):
     entries = make_entries("f", kinds)
-    assert "".join(entry["id"] for entry in select_old_versions(entries)) == old_ids
+    assert "".join(entry.id for entry in select_old_versions(entries)) == old_ids
 
 
 def test_a_successor_belongs_to_the_same_file():
@@ -53,5 +54,6 @@ def test_a_write_can_replace_the_id_null_unless_versioning_is_on(version_id, ver
     ],
 )
 def test_locks(entry, is_protected, is_protected_from_bypass):
+    entry = build(Entry, entry)
     assert is_locked(entry, bypass_governance=False) is is_protected
     assert is_locked(entry, bypass_governance=True) is is_protected_from_bypass

@@ -11,6 +11,7 @@ from dynamo.cli.support.session import Session
 from dynamo.client.login import Login, store_login
 from dynamo.client.node_client import Timing
 from dynamo.config.client_certificates import derive_client_ca_pems
+from tests.support.replies import complete_reply
 from tests.support.scripted_node import FakeTime, Reply, ScriptedNode, member, problem, run_command
 from tests.support.tolerances import TOLERANCE_TEXTS
 
@@ -130,10 +131,9 @@ def test_members_are_asked_for_their_own_problems(store: ScriptedNode) -> None:
     ],
 )
 def test_json_prints_the_raw_response(store: ScriptedNode, args: list[str], path: str) -> None:
-    told = b'{ "problems": [],"cluster":"demo","node" :"n1","members": [], "objects": [],'
-    told += b'"nodes": [], "change": null, "evicted": [], "evicted_members": [],'
-    told += b'"mismatched": [], "incompatible": {}, "paused_transfers": [],'
-    told += b'"prefixes": [], "replicas": [{"versions": [1]}], "new": "\xc3\xa4", "x": 1.50 }'
+    document = complete_reply("GET", path, {"replicas": [{"versions": [{}]}], "new": "ä"})
+    told = json.dumps(document, ensure_ascii=False, separators=(" ,", " :")).encode()
+    told = told.removesuffix(b"}") + b', "x": 1.50 }'
     store.prepare(f"GET {path}", Reply(200, told))
     result = run_command(*args, "--json", url=store.url)
     assert (result.exit_code, result.stdout_bytes) == (0, told + b"\n")

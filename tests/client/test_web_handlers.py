@@ -161,14 +161,13 @@ def test_put_stores_headers_for_browsers(client) -> None:
 
 
 def test_presign_sends_its_options(client, store) -> None:
-    store.prepare("POST /v1/links", Reply(200, b'{"url": "link"}'))
+    store.prepare("POST /v1/links", Reply(200, {"url": "link"}))
     client.presign("photos", "f", method="PUT", max_bytes=0)
     client.presign("photos", "f", download_name="é")
     upload, download = (json.loads(request.body) for request in store.requests("POST"))
     file = {"bucket": "photos", "key": "f", "seconds": 3600}
-    file |= dict.fromkeys(("public_url", "download_name", "content_type", "max_bytes"))
     assert upload == {**file, "method": "PUT", "max_bytes": 0}
-    assert download == {**file, "method": "GET", "download_name": "é"}
+    assert download == {**file, "download_name": "é"}
 
 
 def test_move(client) -> None:

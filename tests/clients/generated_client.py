@@ -1,4 +1,4 @@
-"""Calls simulated nodes through `dynamo_client`, the package that openapi-python-client made."""
+"""Calls simulated nodes through `dynamo_api`, the package that openapi-python-client made."""
 
 import json
 from importlib import import_module
@@ -47,10 +47,10 @@ class GeneratedClient:
 
     def _request(self, token: str, name: str, *arguments: str, **options: Any) -> Any:
         (tag,) = self.operations[name].description["tags"]
-        function = import_module(f"dynamo_client.api.{tag.lower()}.{name}").sync_detailed
+        function = import_module(f"dynamo_api.api.{tag.lower()}.{name}").sync_detailed
         if "body" in options:
             options["body"] = _build_body(get_type_hints(function)["body"], options["body"])
-        client = import_module("dynamo_client").AuthenticatedClient(
+        client = import_module("dynamo_api").AuthenticatedClient(
             "http://localhost",
             token,
             raise_on_unexpected_status=True,

@@ -45,11 +45,11 @@ def test_the_commands_of_the_page_work_without_a_warning(generated: tuple[str, s
 
 def test_the_client_uses_the_forms_and_v1(generated: tuple[str, str]) -> None:
     made, models, types = (
-        importlib.import_module(f"dynamo_client{part}") for part in ("", ".models", ".types")
+        importlib.import_module(f"dynamo_api{part}") for part in ("", ".models", ".types")
     )
 
     def call(operation: str, *arguments: str, **options: Any) -> Any:
-        module = importlib.import_module(f"dynamo_client.api.{operation}")
+        module = importlib.import_module(f"dynamo_api.api.{operation}")
         return module.sync(*arguments, client=made.Client(generated[0]), **options)
 
     name, content = "ä b/c+d%.bin", bytes(range(256)) * 1000

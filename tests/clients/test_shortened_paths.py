@@ -63,7 +63,7 @@ def send_with_node(method: str, origin: str, name: str) -> int:
 
 def send_with_generated_client(method: str, origin: str, name: str) -> int:
     package, types, operation = (
-        importlib.import_module(f"dynamo_client{part}")
+        importlib.import_module(f"dynamo_api{part}")
         for part in ("", ".types", f".api.files.{method.lower()}_object")
     )
     body = {"body": types.File(BytesIO(CONTENT))} if method == "PUT" else {}

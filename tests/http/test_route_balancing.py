@@ -49,7 +49,9 @@ def test_a_printed_file_treats_each_route_as_declared(routes, program):
 def test_a_declaration_agrees_with_the_rest_of_its_route(routes):
     for route, description in routes.items():
         balancing = description.balancing
-        assert (balancing == "keepalive") == ("keepalive" in description.query), route
+        assert (balancing == "keepalive") == (
+            "keepalive" in getattr(description.query, "__annotations__", ())
+        ), route
         only_reads = route.startswith("GET") or description.unaudited == READ_ONLY
         if balancing != "once" and not only_reads and route != "POST /v1/links":
             assert "Idempotency-Key" in description.headers, route

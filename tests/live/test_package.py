@@ -1,5 +1,6 @@
 """Tests of the package that people install, without the files of this repository."""
 
+import os
 import re
 import shutil
 import subprocess
@@ -159,3 +160,52 @@ def test_the_sdist_has_the_files_of_the_manual_but_no_tests_or_secrets(sdist: Pa
         assert (sdist / name).is_file()
     assert not (sdist / "tests").exists()
     assert not (sdist / "conf/compose/.env").exists()
+
+
+@pytest.fixture(scope="module")
+def client_wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("client")
+    for name in ("client", "dynamo"):
+        left_out = shutil.ignore_patterns("__pycache__", "build")
+        shutil.copytree(ROOT / name, folder / name, ignore=left_out)
+    return build_wheel(folder / "client", folder)
+
+
+def test_the_wheels_share_no_file_and_have_no_simulator(wheel: Path, client_wheel: Path) -> None:
+    node, client = (set(zipfile.ZipFile(each).namelist()) for each in (wheel, client_wheel))
+    assert node.isdisjoint(client)
+    assert [name for name in node if "sim/" in name] == []
+    assert {"dynamo_client/py.typed", "dynamo_client/api/files.py"} <= client
+
+
+CLIENT_PROGRAM = """
+import importlib, pkgutil, sys
+import dynamo_client
+for module in pkgutil.walk_packages(dynamo_client.__path__, "dynamo_client."):
+    importlib.import_module(module.name)
+with dynamo_client.Client(sys.argv[1], partition_aware=True) as client:
+    client.create_bucket("diary")
+    client.put("diary", "a", b"x" * 6_000_000, part_size=5 << 20)
+    client.copy("diary", "a", "diary", "b")
+    print([(file.key, len(client.get("diary", file.key).data)) for file in client.list("diary")])
+    try:
+        client.get("diary", "c")
+    except dynamo_client.NotFound as error:
+        print(error.code)
+"""
+
+
+@pytest_twisted.ensureDeferred
+async def test_the_client_works_with_only_its_own_wheel(tmp_path: Path, client_wheel: Path) -> None:
+    python = install(client_wheel, tmp_path / "env")
+    (packages,) = python.parents[1].glob("lib/*/site-packages")
+    (packages / "dependencies.pth").unlink()
+    for name in ("blake3", "msgspec", "urllib3"):
+        os.symlink(Path(sysconfig.get_path("purelib"), name), packages / name)
+    cluster = Cluster(tmp_path, ["n1"], seeds=[])
+    try:
+        await cluster.start()
+        output = run([python, "-I", "-c", CLIENT_PROGRAM, cluster["n1"].url], tmp_path)
+    finally:
+        await cluster.close()
+    assert output.splitlines() == ["[('a', 6000000), ('b', 6000000)]", "no_such_file"]

@@ -2,11 +2,14 @@
 
 import attrs
 
+from dynamo.api.cluster import DiskJson
+from dynamo.api.secret import SecretStateJson
 from dynamo.cli.commands.secret import explain_completion
 from dynamo.cli.disks.status_table import print_disks
 from dynamo.kernel.wire.speed import SpeedReport
 from dynamo.ops.problems.rules.snapshot import PeerSnapshot
 from tests.ops.test_problems import WELL, found
+from tests.support.replies import build
 
 EVICTED = PeerSnapshot(name="n4", liveness="dead")
 """It has no downtime, because it is no member of the ring."""
@@ -55,22 +58,15 @@ def test_own_certificates_make_an_old_secret_look_like_blocked_udp():
 
 def test_a_missing_disk_is_shown_as_evicted(capsys):
     disk = {"name": "n4/3", "folder": "/mnt/b", "state": "away", "fault": "is missing"}
-    print_disks([("n4", {**disk, "size": 100, "free": None, "objects": None})], ["n4/3"])
+    print_disks([("n4", build(DiskJson, disk, size=100))], ["n4/3"])
     assert "is missing, evicted" in capsys.readouterr().out
 
 
 def test_a_rotation_claims_no_lockout_where_certificates_admit_the_nodes():
-    state = {
-        "configured": [],
-        "without": ["n4"],
-        "evicted": [],
-        "next_ca": None,
-        "has_own_ca": False,
-        "requires_proof": False,
-        "older": [],
-    }
-    assert "Before n4 can rejoin" in explain_completion(state)
-    assert "NOT lock out n4" in explain_completion(state | {"has_own_ca": True})
+    assert "Before n4 can rejoin" in explain_completion(build(SecretStateJson, without=["n4"]))
+    assert "NOT lock out n4" in explain_completion(
+        build(SecretStateJson, without=["n4"], has_own_ca=True)
+    )
 
 
 def test_a_lone_node_blames_the_certificate_or_the_secret_of_its_seeds():

@@ -25,6 +25,7 @@ from dynamo.cli.support.session import Session
 from dynamo.client.calls import quote_segment
 from dynamo.client.node_client import Timing
 from tests.support.cluster import API_PORT
+from tests.support.replies import complete_reply
 from tests.support.s3 import S3Cluster
 
 NOW = 1_800_000_000.0
@@ -61,7 +62,17 @@ class Seen:
 
 def problem(status: int, code: str, detail: str, **headers: str) -> Reply:
     """Return an error as a node sends it."""
-    return Reply(status, {"status": status, "code": code, "detail": detail}, headers)
+    return Reply(
+        status,
+        {
+            "type": f"urn:dynamo:problem:{code}",
+            "title": "",
+            "status": status,
+            "code": code,
+            "detail": detail,
+        },
+        headers,
+    )
 
 
 def member(name: str, **changes: Any) -> dict[str, Any]:
@@ -130,7 +141,7 @@ class ScriptedNode:
         fixed = {
             "/": {"service": "dynamo", "cluster": self.cluster["cluster"]},
             "/readyz": {"status": "ready"},
-            "/healthz": {"node": self.cluster["node"]},
+            "/healthz": {"status": "up", "node": self.cluster["node"]},
             "/v1/cluster": {**self.cluster, "members": self.members},
             "/v1/problems": {"problems": self.problems},
         }
@@ -201,6 +212,8 @@ def scripted_node(tls: SSLContext | None = None) -> Iterator[ScriptedNode]:
                 self.command, url.path, dict(parse_qsl(url.query, True)), headers, self._body()
             )
             reply = store.answer(seen)
+            if reply.status < 300 and isinstance(reply.body, dict):
+                reply = attrs.evolve(reply, body=complete_reply(seen.method, seen.path, reply.body))
             data = reply.data()
             self.send_response(reply.status)
             for name, value in {"content-length": str(len(data)), **reply.headers}.items():

@@ -1,4 +1,4 @@
-"""Checks and builds a release: the sdist, the wheel, the chart and their checksums."""
+"""Checks and builds a release: the sdist, the wheels, the chart and their checksums."""
 
 import argparse
 import sys

@@ -1,4 +1,4 @@
-"""Builds and checks the sdist, the wheel and the chart."""
+"""Builds and checks the sdist, the two wheels and the chart."""
 
 import hashlib
 import os
@@ -60,6 +60,13 @@ def build_packages(sources: Path, output: Path) -> Path:
     return wheel
 
 
+def build_client(sources: Path, output: Path) -> Path:
+    """Build the client's wheel, and return it."""
+    run([*PIP, "wheel", "--no-deps", "--no-build-isolation", sources / "client"], output)
+    (wheel,) = output.glob("dynamo_client-*.whl")
+    return wheel
+
+
 def install_wheel(wheel: Path, sources: Path, environment: Path) -> None:
     """Install the wheel. Raise `ReleaseError` unless constraints.txt pins all that it needs."""
     advice = "run `make clean`, then `make constraints CONSTRAINTS=/dev/null`."
@@ -69,7 +76,9 @@ def install_wheel(wheel: Path, sources: Path, environment: Path) -> None:
         run([*pip, "install", "--no-compile", "--constraint=constraints.txt", wheel], sources)
     except ReleaseError as error:
         raise ReleaseError(f"{error}\nIf constraints.txt causes a conflict, {advice}") from None
-    installed = run([*pip, "freeze", "--exclude=dynamo-node"], environment).splitlines()
+    installed = run(
+        [*pip, "freeze", f"--exclude={wheel.name.partition('-')[0]}"], environment
+    ).splitlines()
     if unpinned := sorted(set(installed) - set(read(sources, "constraints.txt").splitlines())):
         raise ReleaseError(f"constraints.txt lacks {', '.join(unpinned)}. To update it, {advice}")
 
@@ -81,6 +90,13 @@ def check_wheel(wheel: Path, sources: Path, environment: Path) -> None:
     if version != read_version(sources):
         raise ReleaseError(f"The installed wheel reports the version {version}.")
     check_installation(environment / "bin/twistd", environment)
+
+
+def check_client(wheel: Path, sources: Path, environment: Path) -> None:
+    """Install the client's wheel alone, and create a client."""
+    install_wheel(wheel, sources, environment)
+    script = "from dynamo_client import Client; Client('localhost').close()"
+    run([environment / "bin/python", "-I", "-c", script], environment)
 
 
 def write_checksums(folder: Path) -> None:
@@ -109,5 +125,6 @@ def build_release(root: Path, tags: Sequence[str]) -> None:
         wheel = build_packages(sources, output)
         check_arm64_wheels(sources, Path(scratch, "arm64"))
         check_wheel(wheel, sources, Path(scratch, "environment"))
+        check_client(build_client(sources, output), sources, Path(scratch, "client"))
         write_checksums(output)
         shutil.move(output, root / "dist")

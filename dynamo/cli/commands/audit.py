@@ -113,12 +113,9 @@ def command(
     query = _read_times({name: text for name, text in times.items() if text is not None}, now)
     if target:
         query["file"] = f"{target.bucket}/{target.key}"
-    if key:
-        query["key"] = key
+    query |= {"key": key or "", "issuer": issuer or ""}
     if deletes:
         query["only"] = "deletes"
-    if issuer:
-        query["issuer"] = issuer
     bucket = _find_owned_bucket(session, client, target)
     entries = list[AuditEntry]()
     silent_nodes = dict[str, str]()

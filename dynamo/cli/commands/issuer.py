@@ -180,7 +180,8 @@ def _warn_of_unknown_subject(client: NodeClient, name: str, subject: str) -> Non
         page = client.call(api.audit.search_audit_log(query)).value
     except Failure as failure:
         warn(
-            t"It is unknown whether {subject!r} has ever logged in. {failure.message:lines} {advice}"
+            t"It is unknown whether {subject!r} has ever logged in. "
+            t"{failure.message:lines} {advice}"
         )
         return
     subjects = {entry.subject for entry in page.entries}

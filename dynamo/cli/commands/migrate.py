@@ -134,8 +134,8 @@ def command(
             _migrate(session, MigrationRun(context, buckets), choices)
         except sqlite3.Error as error:
             raise Failure(
-                t"The listings cannot be sorted in a temporary file ({error:lines}). Set TMPDIR to a "
-                t"folder with free space."
+                t"The listings cannot be sorted in a temporary file ({error:lines}). Set TMPDIR "
+                t"to a folder with free space."
             ) from None
 
 

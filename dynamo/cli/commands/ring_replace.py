@@ -133,9 +133,8 @@ def _print_replacement(member: MemberJson, cluster: ClusterJson, settings: Share
     size = _estimate_share(member, cluster)
     amount = f", about {render_size(size)}" if size else ""
     last_step = f"{_describe_withheld_settings(settings.withheld)}Then run this on the new machine:"
-    say(t"""\
-An empty node of the same name takes the place of {member.name}. \
-It gets its data from the
+    steps = t"""\
+An empty node of the same name takes the place of {member.name}. It gets its data from the
 others{amount}. Files of which no other node has a replica are lost
 then, such as those of buckets with n=1. If the old disk still works, move its data_dir to the new
 machine instead.
@@ -149,12 +148,13 @@ Otherwise save this on the new machine as node.yaml, with its address in place o
 
 {_format_config_file(member, cluster, settings.values):lines}
 
-{fill(last_step, LINE_CHARS, break_on_hyphens=False)}
+{fill(last_step, LINE_CHARS, break_on_hyphens=False):lines}
 
     twistd -n dynamo --conf node.yaml
 
 Once `dynamo status` shows the node as up, `dynamo wait` returns when it has recovered its data.
-If its address is new, update cluster.seeds on the nodes that list the old one, and any balancer.""")
+If its address is new, update cluster.seeds on the nodes that list the old one, and any balancer."""
+    say(steps)
 
 
 SUBCOMMANDS = (replace,)

@@ -31,8 +31,9 @@ def command(conf: str | None) -> None:
     if not config.cluster.secret:
         raise Failure(
             t"Neither {path} nor {config.node.data_dir} has the secret of the cluster. Run this "
-            t"command as the node's user, with its DYNAMO_ variables. If the cluster has no secret, "
-            t"write `secret: [null]` under cluster, or give it one with:\n    {expand_command}"
+            t"command as the node's user, with its DYNAMO_ variables. If the cluster has no "
+            t"secret, write `secret: [null]` under cluster, or give it one with:"
+            t"\n    {expand_command}"
         )
     if not config.cluster.secrets:
         print_message(

@@ -186,6 +186,6 @@ def require_tag_access(
     access_of(request).require(action, bucket, key, object_permissions(version), arguments)
 
 
-def permanent_key_to(action: str) -> Callable[[Request], None]:
+def permanent_key_to(purpose: str) -> Callable[[Request], None]:
     """Return a check that refuses temporary credentials."""
-    return lambda request: access_of(request).require_permanent_key(action)
+    return lambda request: access_of(request).require_permanent_key(purpose)

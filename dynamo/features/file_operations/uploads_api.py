@@ -214,7 +214,8 @@ class UploadsApi:
         self, request: Request, bucket: str, key: str, query: api.PartQuery
     ) -> api.StoredPart:
         name = await self._authorize(request, bucket, key, query, makes_object=False)
-        number = query["part"]
+        if (number := query.get("part")) is None:
+            raise BadRequest("bad_parameter", f"part must be a whole number from 1 to {PARTS_MAX}.")
         options = _read_options(query)
         reject_unsupported_headers(request.head.fields, DIGEST_HEADERS)
         digests = DeclaredDigests(read_digest_claims(request.head.fields))
@@ -300,7 +301,7 @@ class UploadsApi:
         makes_object: bool,
     ) -> UploadName:
         """Return the upload that a request names, if the client may continue it."""
-        name = UploadName(decode_bucket(bucket), decode_key(key), query["upload"])
+        name = UploadName(decode_bucket(bucket), decode_key(key), query.get("upload", ""))
         access = await prepare_write_check(request, name.bucket, name.key)
         conditions = access.arguments
 
@@ -318,7 +319,7 @@ class UploadsApi:
 
 
 def _read_upload_name(bucket: str, key: str, query: api.UploadId) -> UploadName:
-    if not query["upload"]:
+    if not query.get("upload"):
         raise BadRequest("bad_parameter", "Add ?upload= with the id of a multipart upload.")
     return UploadName(decode_bucket(bucket), decode_key(key), query["upload"])
 

@@ -1,20 +1,25 @@
-"""Node names in the response of release 0.7.0, which has no `evicted_members`."""
+"""How commands find a node or a process by its name."""
 
 import pytest
 
+from dynamo.api.cluster import ClusterJson
 from dynamo.cli.support.roster import find_node, find_processes, is_running, list_nodes
 from dynamo.client.failure import Failure
+from tests.support.replies import build
 
-CLUSTER = {
-    "node": "n1",
-    "members": [{"name": "n1", "liveness": "alive"}],
-    "evicted": ["n1/2", "n4", "n4/2"],
-    "evicted_members": [{"name": "n4", "liveness": "dead"}],
-}
+CLUSTER = build(
+    ClusterJson,
+    {
+        "node": "n1",
+        "members": [{"name": "n1", "liveness": "alive"}],
+        "evicted": ["n1/2", "n4", "n4/2"],
+        "evicted_members": [{"name": "n4", "liveness": "dead"}],
+    },
+)
 
 
 def test_an_evicted_node_is_found():
-    assert [node["name"] for node in list_nodes(CLUSTER)] == ["n1", "n4"]
+    assert [node.name for node in list_nodes(CLUSTER)] == ["n1", "n4"]
     assert not is_running(find_node(CLUSTER, "n4"))
     assert find_processes(CLUSTER, "n4") == ["n4", "n4/2"]
 

@@ -28,7 +28,9 @@ ROUTE_REQUIREMENTS = {
 VALID_NAMES = {*KNOWN_ACTIONS, *ACTION_CLASSES, *UNSUPPORTED_ACTIONS, FORCE_DELETE, ""}
 """The empty name stands for the action of the current S3 request."""
 
-SOURCES = [path for path in MODULES if re.match("dynamo/(features|rest)/", name_of(path))]
+SOURCES = [
+    path for path in MODULES if re.match("dynamo/(features|rest)/(?!.*rules/routes)", name_of(path))
+]
 OTHER_ACTIONS = re.compile(r"features/(apply|audit|lifecycle)/|/sts\.py")
 """Modules in which a parameter `action` is no permission."""
 

@@ -10,11 +10,13 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from dynamo.api.keys import KeyJson
 from dynamo.cli.apply.rules.declaration import Declaration, parse_declaration
 from dynamo.cli.apply.rules.plan import make_plan
 from dynamo.cli.apply.rules.state import State
 from dynamo.cli.apply.rules.steps import Step
 from dynamo.cli.settings_preview import preview_change
+from tests.support.replies import build
 
 BUCKETS = ("one", "two")
 KEYS = ("ann", "bob")
@@ -70,7 +72,8 @@ class Model:
         self.keys: dict[str, Any] = {}
 
     def plan(self, declaration: Declaration) -> list[Step]:
-        plan = make_plan(declaration, State(self.buckets, self.keys), force=False)
+        keys = {name: build(KeyJson, key) for name, key in self.keys.items()}
+        plan = make_plan(declaration, State(self.buckets, keys), force=False)
         assert (plan.blockers, plan.skipped_keys) == ([], [])
         return plan.steps
 

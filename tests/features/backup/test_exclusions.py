@@ -4,12 +4,14 @@ from pathlib import Path
 
 import pytest
 
+from dynamo.api.cluster import ClusterJson
 from dynamo.cli.backup.status_line import describe_last_backup
 from dynamo.kernel.rebalance.loss_recorder import LossRecorder
 from dynamo.kernel.ring.source_evidence import SourceEvidence
 from tests.features.backup.secured import Secured, statement
 from tests.features.backup.test_create import LARGE, pass_days, pieces
 from tests.features.backup.test_pruning import run_daily, snapshots
+from tests.support.replies import build
 from tests.support.s3 import BUCKET
 
 
@@ -24,7 +26,9 @@ def site(old):
 
 
 def status_line(operator) -> str:
-    return describe_last_backup(operator.s3.call("GET", "/v1/cluster")["last_backup"])
+    return describe_last_backup(
+        build(ClusterJson, operator.s3.call("GET", "/v1/cluster")).last_backup
+    )
 
 
 def test_an_exclusion_is_named_everywhere_and_holds_for_one_run(site, new):

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from dynamo.api.cluster import BackupAgeJson
 from dynamo.cli.backup.arguments import read_passphrase
 from dynamo.cli.backup.rules.cipher import SCRYPT_COST
 from dynamo.cli.backup.status_line import describe_last_backup
@@ -14,6 +15,7 @@ from dynamo.client.failure import Failure
 from tests.features.backup.conftest import Operator
 from tests.features.backup.test_create import LARGE, pass_days, pieces
 from tests.support.cluster import API_PORT
+from tests.support.replies import build
 from tests.support.s3 import BUCKET, S3Cluster
 
 
@@ -30,7 +32,7 @@ def test_other_nodes_know_the_age_of_the_last_backup_after_a_restart():
     pass_days(operator, 3)
     for name in ("n2", "n3"):  # The backup was made through n1.
         last = json.loads(s3.ask("GET", "/v1/cluster", port=API_PORT, at=name).body)["last_backup"]
-        assert describe_last_backup(last) == "Last backup: 3 days ago."
+        assert describe_last_backup(build(BackupAgeJson, last)) == "Last backup: 3 days ago."
         page = s3.ask("GET", "/metrics", port=API_PORT, at=name).body.decode()
         (age,) = re.findall(r"^dynamo_backup_age_seconds (.+)", page, re.MULTILINE)
         assert float(age) == pytest.approx(3 * 86_400, abs=60)

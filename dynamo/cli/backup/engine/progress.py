@@ -1,6 +1,7 @@
 """The progress bar and per-file messages of `dynamo backup`."""
 
 from collections import Counter
+from string.templatelib import Template
 from threading import Lock
 
 from dynamo.cli.support.terminal import ProgressBar, print_message
@@ -11,6 +12,7 @@ from dynamo.text.phrases import (
     format_size,
     render_local_time,
     render_names,
+    render_template,
 )
 from dynamo.text.timestamps import timestamp
 
@@ -65,9 +67,9 @@ class WarningCollector:
             warn(message)
 
 
-def warn(message: str) -> None:
+def warn(message: str | Template) -> None:
     """Print a warning, escaping control characters in untrusted names."""
-    print_message(f"Warning: {message}")
+    print_message(f"Warning: {render_template(message)}")
 
 
 def format_record(bucket: str, record: SavedRecord) -> str:

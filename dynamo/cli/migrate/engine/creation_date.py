@@ -29,8 +29,8 @@ def confirm_moved_date(sync: BucketSync, *, yes: bool) -> None:
             sync.report.warn(f"{message} Confirmed by --yes.")
         elif yes or not _confirm(f"{sync.name}: {message} Continue?"):
             raise Failure(
-                t"{message:lines} No file was changed. To confirm that, run the command on a terminal "
-                t"without --yes. To keep the copies instead: {ABANDON_ADVICE}"
+                t"{message:lines} No file was changed. To confirm that, run the command on a "
+                t"terminal without --yes. To keep the copies instead: {ABANDON_ADVICE}"
             )
     if not sync.context.is_dry_run:
         sync.record_creation_date()

@@ -114,7 +114,8 @@ def _describe_missing_permission(request: FailedRequestInfo) -> str:
     if method == "PUT":
         return "The target bucket does not exist. Create it, or grant the key s3:CreateBucket."
     prefix = query.get("prefix", "")
-    message = f"The key needs the permission s3:ListBucket{'Versions' if 'versions' in query else ''} for "
+    action = "ListBucketVersions" if "versions" in query else "ListBucket"
+    message = f"The key needs the permission s3:{action} for "
     if prefix:
         return f"{message}the prefix {prefix!r}."
     return f"{message}the whole bucket. If it is limited to one prefix, mirror BUCKET/PREFIX."
