@@ -2,9 +2,9 @@
 
 from dynamo import api
 from dynamo.api.buckets import BucketChangeJson, BucketJson, CountedBucketJson
-from dynamo.api.settings import Settings
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
+lazy from dynamo.api.settings import Settings
 
 
 def fetch_settings(client: NodeClient, name: str, only: str, *, is_needed: bool = True) -> Settings:

@@ -9,13 +9,13 @@ from msgspec import UNSET
 
 from dynamo import api
 from dynamo.api.erasure_coding import Code, CodeChange, CodedVersion, FragmentJson
-from dynamo.cli.support.option_types import QuantityType
 from dynamo.cli.support.terminal import print_table, print_text
 from dynamo.client.calls import Answer
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.text.phrases import format_count, render_duration, render_names, render_size
-from dynamo.text.quantities import read_duration
+lazy from dynamo.cli.support.option_types import QuantityType
+lazy from dynamo.text.quantities import read_duration
 
 ROWS_MAX = 10
 """The number of buckets listed without `--all`."""

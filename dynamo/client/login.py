@@ -19,12 +19,12 @@ from urllib.parse import urlsplit
 
 from ..common.atomic_file import replace_file
 from ..common.paths import exists
-from ..text.credentials import normalize_key
 from ..text.decoding import BOM, decode_text
-from ..text.pem import read_certificates
 from .failure import EXIT_USAGE, Failure
 from .node_list import is_loopback
 from .user_files import locate_user_file
+lazy from ..text.credentials import normalize_key
+lazy from ..text.pem import read_certificates
 
 FILE_BYTES_MAX = 1024 * 1024
 BACKUP_SUFFIX = ".replaced"

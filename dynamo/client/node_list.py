@@ -8,10 +8,10 @@ from urllib.parse import urlsplit
 
 from ..common.local_addresses import is_local_address
 from ..text.decoding import has_unexpanded_variable, unquote
-from ..text.redaction import redact_url
 from ..text.releases import OLDEST_RELEASE
 from .failure import EXIT_USAGE, Failure
 from .known_members import CachedCluster, MemberCache
+lazy from ..text.redaction import redact_url
 
 DEFAULT_PORT = 8001
 DEFAULT_NODE = f"127.0.0.1:{DEFAULT_PORT}"

@@ -15,11 +15,9 @@ from dynamo.api.buckets import BucketChangeJson, CountedBucketJson
 from dynamo.api.erasure_coding import Code
 from dynamo.api.errors import ProblemDocument
 from dynamo.api.model import RequestKind
-from dynamo.api.settings import OldVersions, Settings, SettingsChange
 from dynamo.cli import deleted_buckets
 from dynamo.cli import erasure_coding as codes
 from dynamo.cli.bucket_requests import fetch_properties, fetch_properties_to_change, fetch_settings
-from dynamo.cli.bucket_settings import describe_settings
 from dynamo.cli.commands.bucket_settle import settle
 from dynamo.cli.support.change_warnings import print_warnings
 from dynamo.cli.support.command_aliases import AliasGroup
@@ -35,7 +33,6 @@ from dynamo.cli.support.session import (
     with_yes_option,
 )
 from dynamo.cli.support.terminal import print_message, print_table, print_text
-from dynamo.cli.version_retention import list_earlier_expiries
 from dynamo.client.calls import NodeAnswer, decode_reply
 from dynamo.client.failure import Failure
 from dynamo.client.network_errors import NetworkError
@@ -57,6 +54,9 @@ from dynamo.text.phrases import (
 )
 from dynamo.text.quantities import DAY_S
 from dynamo.text.quotas import percent_used
+lazy from dynamo.api.settings import OldVersions, Settings, SettingsChange
+lazy from dynamo.cli.bucket_settings import describe_settings
+lazy from dynamo.cli.version_retention import list_earlier_expiries
 
 QUORUM_PROPERTIES = ("n", "r", "w", "conflicts", "quorum")
 """The properties that decide how many nodes a request needs."""

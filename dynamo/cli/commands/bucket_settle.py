@@ -3,12 +3,12 @@
 import click
 
 from dynamo import api
-from dynamo.api.model import SettingDifference, SettingValue
 from dynamo.cli.support.path_arguments import STORED_PATH
 from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.cli.support.terminal import say
 from dynamo.text.bucket_kinds import ask_to_discard_siblings
 from dynamo.text.phrases import escape_control_chars
+lazy from dynamo.api.model import SettingDifference, SettingValue
 
 _CHOICES = ("older", "younger", "current")
 

@@ -3,7 +3,6 @@
 import click
 
 from dynamo.api.files import FilePageJson, ListedFileJson
-from dynamo.cli.commands.bucket import print_buckets
 from dynamo.cli.path_lookup import (
     resolve_final_dot,
     warn_of_unchecked_file,
@@ -23,6 +22,7 @@ from dynamo.client.calls import Answer
 from dynamo.client.failure import Failure
 from dynamo.client.paths import StoredPath, list_pages
 from dynamo.text.phrases import format_count, render_local_time, render_size
+lazy from dynamo.cli.commands.bucket import print_buckets
 
 
 @click.command()

@@ -5,11 +5,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
-from dynamo.cli.copying.exclusions import Exclusions
 from dynamo.cli.path_lookup import needs_recursive_error
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.common.paths import exists, is_dir, is_file, lexists
 from dynamo.text.phrases import escape_control_chars
+lazy from dynamo.cli.copying.exclusions import Exclusions
 
 
 class LocalFile(NamedTuple):

@@ -16,7 +16,6 @@ from typing import NamedTuple, NoReturn
 from dynamo.cli.copying.local_files import walk_files
 from dynamo.cli.copying.options import JobOptions
 from dynamo.cli.copying.sources import CopyPath, Source, Sources, find_cover
-from dynamo.cli.copying.spool import Spool
 from dynamo.cli.copying.targets import TargetFiles
 from dynamo.cli.path_lookup import (
     FolderContents,
@@ -30,6 +29,7 @@ from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
 from dynamo.common.paths import exists, is_dir, is_file
+lazy from dynamo.cli.copying.spool import Spool
 
 
 class Item(NamedTuple):

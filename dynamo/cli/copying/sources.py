@@ -3,13 +3,13 @@
 from collections.abc import Container, Iterator, Sequence
 from typing import NamedTuple
 
-from dynamo.cli.copying.exclusions import Exclusions
 from dynamo.cli.copying.local_files import resolve_local_path
 from dynamo.cli.path_lookup import StoredFile, resolve_path
 from dynamo.cli.support.path_arguments import list_folder
 from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.client.paths import StoredPath
+lazy from dynamo.cli.copying.exclusions import Exclusions
 
 CopyPath = StoredPath | str
 """A path in the store, or a local path. `-` is standard input or output."""

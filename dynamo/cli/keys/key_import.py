@@ -15,15 +15,6 @@ from dynamo.cli.keys.key_lookup import (
     fetch_keys,
     warn_if_open,
 )
-from dynamo.cli.keys.minio_export import (
-    INVALID_EXPORT_ERRORS,
-    ROOT_KEY_NAME,
-    ExportedKey,
-    explain_unknown_expiry,
-    list_external_users,
-    list_keys,
-    read_export,
-)
 from dynamo.cli.keys.service_account_rules import (
     append_account,
     list_service_accounts,
@@ -38,6 +29,15 @@ from dynamo.client.calls import decode_reply
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_client import NodeClient
 from dynamo.text.phrases import escape_control_chars, format_count, render_names
+lazy from dynamo.cli.keys.minio_export import (
+    INVALID_EXPORT_ERRORS,
+    ROOT_KEY_NAME,
+    ExportedKey,
+    explain_unknown_expiry,
+    list_external_users,
+    list_keys,
+    read_export,
+)
 
 _DIFFERENCES = (
     "Unlike in MinIO, a Deny in a bucket policy also applies to access keys. ACL headers are "

@@ -3,9 +3,9 @@
 from collections.abc import Collection
 
 from dynamo.api.buckets import ChangedBucketJson
-from dynamo.api.settings import Settings
 from dynamo.cli.support.session import warn
 from dynamo.client.calls import Answer
+lazy from dynamo.api.settings import Settings
 
 
 def print_warnings(

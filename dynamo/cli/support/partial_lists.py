@@ -5,9 +5,9 @@ from msgspec import UNSET
 
 from dynamo import api
 from dynamo.api.buckets import BucketsJson
-from dynamo.api.mirrors import MirrorsJson
 from dynamo.client.calls import Answer
 from dynamo.client.node_client import NodeClient
+lazy from dynamo.api.mirrors import MirrorsJson
 
 
 def is_partial(client: NodeClient, answer: Answer[BucketsJson | MirrorsJson]) -> bool:

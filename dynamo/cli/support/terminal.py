@@ -1,11 +1,11 @@
 """Tables and progress bars. rich takes 60 ms to import, so it is loaded only for a terminal."""
 
 import os
-import shutil
 import sys
 from collections.abc import Sequence
 from string.templatelib import Template
 from typing import Any
+lazy import shutil
 
 import click
 lazy from rich import progress
