@@ -26,13 +26,7 @@ from .failure import Failure
 from .multipart import MultipartUpload, UploadTarget, create_upload
 from .node_client import BodyConsumed, BodyFactory, NodeClient
 from .pipe_body import PipeBody
-from .upload_limits import (
-    MIB,
-    PART_BYTES,
-    UploadLimits,
-    check_part_size,
-    fetch_limits,
-)
+from .upload_limits import MIB, PART_BYTES, UploadLimits, check_part_size, fetch_limits
 from .upload_source import (
     FileSource,
     ProgressCallback,

@@ -19,10 +19,7 @@ def apply_change(change: BucketChangeJson, current: BucketProperties) -> BucketP
         if value is not UNSET and name != "dry_run"
     }
     if has_versions(current) and change.conflicts == "siblings" != current.conflicts:
-        raise BadRequest(
-            "bad_properties",
-            "A bucket with versioning cannot keep siblings.",
-        )
+        raise BadRequest("bad_properties", "A bucket with versioning cannot keep siblings.")
     if change.conflicts is None:
         changes["conflicts"] = "latest" if has_versions(current) else "siblings"
     updated = msgspec.structs.replace(current, **changes)

@@ -27,12 +27,7 @@ from dynamo.cli.backup.engine.progress import (
     format_snapshot_time,
 )
 from dynamo.cli.backup.engine.prune import PrunePlan, Pruner, describe_missing_snapshots
-from dynamo.cli.backup.engine.repository import (
-    DISK_FULL,
-    STATES,
-    BackupRepository,
-    open_to_write,
-)
+from dynamo.cli.backup.engine.repository import DISK_FULL, STATES, BackupRepository, open_to_write
 from dynamo.cli.backup.rules.snapshots import BackupState, snapshot_file_name
 from dynamo.cli.backup.status_line import CLOCK_SKEW_S
 from dynamo.cli.support.option_types import PROTECTION, QuantityType

@@ -9,19 +9,11 @@ from typing import Any
 
 import click
 
-from dynamo.cli.backup.arguments import (
-    read_passphrase,
-    require_snapshots,
-    with_folder,
-)
+from dynamo.cli.backup.arguments import read_passphrase, require_snapshots, with_folder
 from dynamo.cli.backup.engine.cluster_client import BackupClient
 from dynamo.cli.backup.engine.exclusions import describe_exclusions, find_last_copies
 from dynamo.cli.backup.engine.progress import format_counts, format_snapshot_time, warn
-from dynamo.cli.backup.engine.repository import (
-    BackupFileDamaged,
-    BackupRepository,
-    open_to_read,
-)
+from dynamo.cli.backup.engine.repository import BackupFileDamaged, BackupRepository, open_to_read
 from dynamo.cli.backup.engine.restore import RestoreRun
 from dynamo.cli.backup.engine.restore_options import RestoreOptions
 from dynamo.cli.backup.engine.revocations import read_full_catalog

@@ -6,19 +6,11 @@ from typing import Any
 
 import click
 
-from dynamo.cli.backup.arguments import (
-    read_passphrase,
-    require_snapshots,
-    with_folder,
-)
+from dynamo.cli.backup.arguments import read_passphrase, require_snapshots, with_folder
 from dynamo.cli.backup.engine import pages
 from dynamo.cli.backup.engine.check import find_faults, verify_blobs
 from dynamo.cli.backup.engine.exclusions import describe_exclusions
-from dynamo.cli.backup.engine.progress import (
-    BackupProgress,
-    WarningCollector,
-    format_snapshot_time,
-)
+from dynamo.cli.backup.engine.progress import BackupProgress, WarningCollector, format_snapshot_time
 from dynamo.cli.backup.engine.prune import (
     PrunePlan,
     Pruner,

@@ -370,10 +370,7 @@ def remove_bucket(session: Session, name: str, purge: bool, yes: bool) -> None:
         _purge_deleted(session, name, None, yes)
         return
     action = "Permanently delete" if purge else "Delete"
-    confirm(
-        t"{action} bucket {name} and {_describe_contents(bucket)}?",
-        yes,
-    )
+    confirm(t"{action} bucket {name} and {_describe_contents(bucket)}?", yes)
     # The bucket existed a moment ago, so a 404 means that an earlier attempt deleted it.
     response = client.call(
         api.buckets.delete_bucket(name, {"purge": True} if purge else {"recursive": True}),

@@ -21,13 +21,7 @@ from dynamo.cli.locks.confirmation import confirm_default_retention, with_mode_o
 from dynamo.cli.support.change_warnings import print_warnings
 from dynamo.cli.support.option_types import QuantityType
 from dynamo.cli.support.path_arguments import BUCKET_NAME
-from dynamo.cli.support.session import (
-    Session,
-    confirm_or_warn,
-    warn,
-    with_cluster,
-    with_yes_option,
-)
+from dynamo.cli.support.session import Session, confirm_or_warn, warn, with_cluster, with_yes_option
 from dynamo.cli.support.terminal import print_text
 from dynamo.client.failure import EXIT_DENIED, Failure
 from dynamo.client.node_client import NodeClient

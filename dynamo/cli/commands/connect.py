@@ -6,11 +6,7 @@ import shutil
 import click
 
 from dynamo.cli.balancers import haproxy, nginx
-from dynamo.cli.balancers.discovery import (
-    UNKNOWN_NAME,
-    find_upstreams,
-    resolve_names,
-)
+from dynamo.cli.balancers.discovery import UNKNOWN_NAME, find_upstreams, resolve_names
 from dynamo.cli.balancers.upstreams import CA_FILE, Upstreams
 from dynamo.cli.s3_endpoint import choose_url, discover_endpoint
 from dynamo.cli.support.public_names import warn_if_internal

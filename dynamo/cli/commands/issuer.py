@@ -17,12 +17,7 @@ from dynamo.client.login import FILE_BYTES_MAX, read_ca
 from dynamo.client.node_client import NodeClient
 from dynamo.features.old_formats.subjects import is_subject_with_name
 from dynamo.text.decoding import decode_text
-from dynamo.text.phrases import (
-    MISSING,
-    format_access_key,
-    format_count,
-    render_names,
-)
+from dynamo.text.phrases import MISSING, format_access_key, format_count, render_names
 
 
 def _read_file(ctx: click.Context, param: click.Parameter, file: BinaryIO | None) -> str | None:

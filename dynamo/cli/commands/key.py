@@ -14,13 +14,7 @@ from msgspec.structs import replace
 from dynamo import api
 from dynamo.api.keys import KeyJson, LastUseJson, MadeKeyJson, RightName
 from dynamo.cli.keys.key_import import import_keys
-from dynamo.cli.keys.key_lookup import (
-    ALL,
-    describe_grants,
-    fetch_keys,
-    find_key,
-    select_key,
-)
+from dynamo.cli.keys.key_lookup import ALL, describe_grants, fetch_keys, find_key, select_key
 from dynamo.cli.keys.key_policy import check, policy
 from dynamo.cli.keys.service_account_rules import (
     append_account,

@@ -3,17 +3,9 @@
 import click
 
 from dynamo.api.locks import VersionLegalHold
-from dynamo.cli.locks.folder_job import (
-    FolderJob,
-    FolderOptions,
-    with_folder_options,
-)
+from dynamo.cli.locks.folder_job import FolderJob, FolderOptions, with_folder_options
 from dynamo.cli.locks.lock_changes import HoldChange, describe_lock
-from dynamo.cli.locks.lock_route import (
-    LockRoute,
-    parse_locked_file,
-    with_version_option,
-)
+from dynamo.cli.locks.lock_route import LockRoute, parse_locked_file, with_version_option
 from dynamo.cli.support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli.support.session import Session, with_cluster, with_yes_option
 

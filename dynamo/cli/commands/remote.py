@@ -131,8 +131,5 @@ def remove(session: Session, name: str, yes: bool) -> None:
         raise Failure(t"There is no remote {name}.", EXIT_NOT_FOUND)
     mirrors = client.call(api.mirrors.list_mirrors()).value.mirrors
     if buckets := sorted({mirror.bucket for mirror in mirrors if mirror.remote == name}):
-        confirm(
-            t"The mirrors of {render_names(buckets)} will stop. Remove the remote?",
-            yes,
-        )
+        confirm(t"The mirrors of {render_names(buckets)} will stop. Remove the remote?", yes)
     client.call(api.mirrors.delete_remote(name))

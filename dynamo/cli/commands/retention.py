@@ -5,17 +5,9 @@ from msgspec import to_builtins
 
 from dynamo.api.locks import RetentionJson, VersionRetentionJson
 from dynamo.cli.locks.confirmation import confirm_retention, with_mode_option
-from dynamo.cli.locks.folder_job import (
-    FolderJob,
-    FolderOptions,
-    with_folder_options,
-)
+from dynamo.cli.locks.folder_job import FolderJob, FolderOptions, with_folder_options
 from dynamo.cli.locks.lock_changes import RetentionChange, describe_lock
-from dynamo.cli.locks.lock_route import (
-    LockRoute,
-    parse_locked_file,
-    with_version_option,
-)
+from dynamo.cli.locks.lock_route import LockRoute, parse_locked_file, with_version_option
 from dynamo.cli.support.path_arguments import STORED_PATH, parse_path
 from dynamo.cli.support.session import Session, with_cluster, with_yes_option
 from dynamo.features.object_lock.periods import read_end

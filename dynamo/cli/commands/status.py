@@ -205,9 +205,7 @@ def _find_excluded_states(
 
 
 def _print_headline(
-    cluster: ClusterJson,
-    worst_problem: BaseProblemJson | None,
-    problems: Sequence[BaseProblemJson],
+    cluster: ClusterJson, worst_problem: BaseProblemJson | None, problems: Sequence[BaseProblemJson]
 ) -> None:
     caveats = [p.says for p in problems if p.code in _CAVEAT_CODES]
     headline = escape_control_chars(describe_recovery(cluster) or next(iter(caveats), "Healthy."))

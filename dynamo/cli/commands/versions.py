@@ -16,12 +16,7 @@ from dynamo.client.failure import EXIT_NOT_FOUND, Failure
 from dynamo.client.node_client import SIBLING_STATUSES, NodeClient
 from dynamo.client.paging import paginate
 from dynamo.client.paths import StoredPath, list_siblings
-from dynamo.text.phrases import (
-    MISSING,
-    format_access_key,
-    render_local_time,
-    render_size,
-)
+from dynamo.text.phrases import MISSING, format_access_key, render_local_time, render_size
 
 _AUTHORS = {
     "nobody": "a client without a key",

@@ -199,8 +199,5 @@ def forget(session: Session, name: str, yes: bool) -> None:
         raise Failure(t"There is no webhook {name}.", EXIT_NOT_FOUND)
     states = fetch_deliveries(client, "", "webhook")
     if buckets := sorted({state.bucket for state in states if state.target == name}):
-        confirm(
-            t"Event delivery for {render_names(buckets)} will stop. Delete the webhook?",
-            yes,
-        )
+        confirm(t"Event delivery for {render_names(buckets)} will stop. Delete the webhook?", yes)
     client.call(api.webhooks.delete_webhook(name))

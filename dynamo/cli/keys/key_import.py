@@ -10,19 +10,9 @@ import click
 from dynamo import api
 from dynamo.api.errors import ProblemDocument
 from dynamo.api.keys import KeyJson
-from dynamo.cli.keys.key_lookup import (
-    describe_grants,
-    fetch_keys,
-    warn_if_open,
-)
-from dynamo.cli.keys.service_account_rules import (
-    append_account,
-    list_service_accounts,
-)
-from dynamo.cli.keys.service_accounts import (
-    warn_of_accounts,
-    warn_of_valid_accounts,
-)
+from dynamo.cli.keys.key_lookup import describe_grants, fetch_keys, warn_if_open
+from dynamo.cli.keys.service_account_rules import append_account, list_service_accounts
+from dynamo.cli.keys.service_accounts import warn_of_accounts, warn_of_valid_accounts
 from dynamo.cli.support.session import Session, confirm, with_cluster, with_yes_option
 from dynamo.cli.support.terminal import print_message, print_table
 from dynamo.client.calls import decode_reply

@@ -6,13 +6,7 @@ from collections.abc import Iterator
 import attrs
 
 from dynamo import api
-from dynamo.api.mirrors import (
-    Depth,
-    DifferenceJson,
-    Mirror,
-    Verification,
-    VerifiedPage,
-)
+from dynamo.api.mirrors import Depth, DifferenceJson, Mirror, Verification, VerifiedPage
 from dynamo.cli.support.session import Session
 from dynamo.cli.support.terminal import ProgressBar
 from dynamo.client.node_client import NodeClient

@@ -9,9 +9,7 @@ lazy from dynamo.api.settings import Settings
 
 
 def print_warnings(
-    response: Answer[ChangedBucketJson] | Answer[Settings],
-    *,
-    except_for: Collection[str] = (),
+    response: Answer[ChangedBucketJson] | Answer[Settings], *, except_for: Collection[str] = ()
 ) -> None:
     """Print the warnings, except for the settings that the user has already confirmed."""
     for warning in response.value.warnings or ():

@@ -7,12 +7,7 @@ from typing import cast
 
 import attrs
 
-from dynamo.errors import (
-    AccessDenied,
-    MissingChunks,
-    OperationRefused,
-    TooLarge,
-)
+from dynamo.errors import AccessDenied, MissingChunks, OperationRefused, TooLarge
 from dynamo.features.backup.catalog import CatalogService
 from dynamo.features.backup.rules import protocol, routes
 from dynamo.features.backup.rules.manifest import Catalog, SavedBucket

@@ -37,11 +37,7 @@ from dynamo.features.s3.multipart.permissions import authorize_continuation, aut
 from dynamo.features.s3.multipart.stored_parts import UploadName, find_parts, part_number
 from dynamo.http.errors import HttpResponse, json_response
 from dynamo.http.request import Request
-from dynamo.http.route_description import (
-    FILE_WRITE,
-    ResponseSpec,
-    describe,
-)
+from dynamo.http.route_description import FILE_WRITE, ResponseSpec, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.bodies.uploads import BODY_BYTES_MAX, CHUNK_BYTES, FILE_BYTES_MAX
 from dynamo.kernel.coordinator.coordinator import Coordinator
@@ -292,13 +288,7 @@ class UploadsApi:
         await abort_upload(self.coordinator, name, attempt)
 
     async def _authorize(
-        self,
-        request: Request,
-        bucket: str,
-        key: str,
-        query: api.UploadId,
-        *,
-        makes_object: bool,
+        self, request: Request, bucket: str, key: str, query: api.UploadId, *, makes_object: bool
     ) -> UploadName:
         """Return the upload that a request names, if the client may continue it."""
         name = UploadName(decode_bucket(bucket), decode_key(key), query.get("upload", ""))

@@ -12,10 +12,7 @@ from dynamo.features.object_lock.rules import lock_reason
 from dynamo.features.versioning.sibling_deletion import delete_sibling
 from dynamo.features.versioning.version_deletion import VersionDeletion, current_version_error
 from dynamo.http.request import Request
-from dynamo.http.route_description import (
-    FILE_DELETE,
-    describe,
-)
+from dynamo.http.route_description import FILE_DELETE, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.formats.versions import NULL, has_versions, is_version_id

@@ -11,13 +11,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from dynamo.api.settings import (
-    Expiry,
-    ExpiryRule,
-    KeptVersions,
-    NewExpiry,
-    NewOldVersions,
-)
+from dynamo.api.settings import Expiry, ExpiryRule, KeptVersions, NewExpiry, NewOldVersions
 from dynamo.errors import BadRequest
 from dynamo.features.lifecycle.rules import (
     LIFECYCLE,

@@ -14,12 +14,7 @@ from dynamo.common.paths import exists, has_entries, is_dir, list_matching
 from dynamo.config.member_settings import member_directory
 from dynamo.features.multicore.directory_marker import OTHER_PARTS
 from dynamo.kernel.hosts import PROCESSES_MAX
-from dynamo.kernel.storage.disk.quarantine import (
-    DAMAGED_PREFIX,
-    LOST_FILES,
-    QUARANTINE,
-    UNCLAIMED,
-)
+from dynamo.kernel.storage.disk.quarantine import DAMAGED_PREFIX, LOST_FILES, QUARANTINE, UNCLAIMED
 
 HANDED_OVER = "handed_over"
 """Marker file for a directory that is due for deletion. It is deleted last."""

@@ -15,11 +15,7 @@ from dynamo.features.access.permissions import access_of
 from dynamo.features.zips.service import ZipStreamer, folder_name
 from dynamo.http.chunked_response import ChunkedResponse
 from dynamo.http.request import Request
-from dynamo.http.route_description import (
-    READ_ONLY,
-    ResponseSpec,
-    describe,
-)
+from dynamo.http.route_description import READ_ONLY, ResponseSpec, describe
 from dynamo.http.routes import ApiRoutes
 from dynamo.kernel.coordinator.coordinator import Coordinator
 from dynamo.kernel.model.names import check_key, check_prefix, decode_bucket, encode_segment

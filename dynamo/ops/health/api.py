@@ -7,11 +7,7 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from dynamo.api import problems as api
-from dynamo.api.problem_reports import (
-    make_unknown_problem,
-    merge_reports,
-    rank_severity,
-)
+from dynamo.api.problem_reports import make_unknown_problem, merge_reports, rank_severity
 from dynamo.http.request import Request
 from dynamo.http.route_description import describe
 from dynamo.http.shared_result import MAX_AGE_HEADER, read_max_age

@@ -15,15 +15,7 @@ from dynamo.cli.apply.rules.documents import encode_policy, normalize_policy
 from dynamo.cli.apply.rules.leftovers import review_public_access
 from dynamo.cli.apply.rules.mappings import BLOCK_FLAGS
 from dynamo.cli.apply.rules.state import Json, State, has_public_policy
-from dynamo.cli.apply.rules.steps import (
-    Change,
-    Note,
-    Phase,
-    Plan,
-    RetentionChange,
-    Step,
-    locate,
-)
+from dynamo.cli.apply.rules.steps import Change, Note, Phase, Plan, RetentionChange, Step, locate
 from dynamo.cli.settings_preview import preview_change
 from dynamo.cli.version_retention import list_earlier_expiries
 from dynamo.errors import CallersFault

@@ -10,22 +10,11 @@ import yaml
 from msgspec.structs import replace
 
 from dynamo.api.keys import KeyJson
-from dynamo.cli.apply.rules.declaration import (
-    ALL_BUCKETS,
-    RAW_PREFIX,
-    Grant,
-    parse_declaration,
-)
+from dynamo.cli.apply.rules.declaration import ALL_BUCKETS, RAW_PREFIX, Grant, parse_declaration
 from dynamo.cli.apply.rules.documents import format_cors, normalize_policy
 from dynamo.cli.apply.rules.mappings import BLOCK_FLAGS
 from dynamo.cli.apply.rules.plan import make_plan
-from dynamo.cli.apply.rules.state import (
-    OPAQUE_POLICY,
-    Json,
-    State,
-    list_grants,
-    read_key_policy,
-)
+from dynamo.cli.apply.rules.state import OPAQUE_POLICY, Json, State, list_grants, read_key_policy
 from dynamo.cli.apply.rules.yaml_tree import FileError
 from dynamo.features.access.rules.bucket_policy import parse_policy
 from dynamo.features.access.rules.entries import RIGHTS

@@ -22,14 +22,7 @@ from dynamo.cli.apply.rules.state import (
     list_grants,
     read_key_policy,
 )
-from dynamo.cli.apply.rules.steps import (
-    Change,
-    Note,
-    Phase,
-    Plan,
-    Step,
-    locate,
-)
+from dynamo.cli.apply.rules.steps import Change, Note, Phase, Plan, Step, locate
 from dynamo.cli.apply.rules.wider_access import find_exceeded_grant
 from dynamo.features.access.rules.entries import KeyPolicy
 from dynamo.features.access.rules.grant_review import (

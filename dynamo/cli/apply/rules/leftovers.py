@@ -7,11 +7,7 @@ from dynamo import api
 from dynamo.cli.apply.rules.declaration import Declaration, Entry
 from dynamo.cli.apply.rules.state import Json, State, has_public_policy
 from dynamo.cli.apply.rules.steps import WHOLE_FILE, Note, Phase, Plan, Step, locate
-from dynamo.cli.keys.service_account_rules import (
-    format_accounts,
-    is_valid,
-    list_service_accounts,
-)
+from dynamo.cli.keys.service_account_rules import format_accounts, is_valid, list_service_accounts
 from dynamo.features.access.rules.anonymous_access import (
     describe_anonymous_access,
     list_policy_activities,

@@ -4,10 +4,7 @@ from contextlib import closing
 
 from dynamo import api
 from dynamo.api.model import LastBackup
-from dynamo.cli.record_client import (
-    JOIN_TIMEOUT_S,
-    RecordClient,
-)
+from dynamo.cli.record_client import JOIN_TIMEOUT_S, RecordClient
 from dynamo.cli.support.known_losses import fetch_known_losses
 from dynamo.features.backup.rules import protocol, routes
 from dynamo.features.backup.rules.manifest import Catalog

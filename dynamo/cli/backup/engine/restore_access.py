@@ -10,10 +10,7 @@ from dynamo.cli.backup.engine.progress import BackupProgress, warn
 from dynamo.cli.backup.engine.restore_options import RestoreOptions
 from dynamo.cli.backup.permissions import anonymous
 from dynamo.cli.backup.permissions.grants import GrantPlan, GrantPlanner, GrantScope
-from dynamo.cli.backup.permissions.history import (
-    PermissionHistory,
-    PermissionIndex,
-)
+from dynamo.cli.backup.permissions.history import PermissionHistory, PermissionIndex
 from dynamo.cli.backup.permissions.keys import KeyRestorePlan, plan_key_restore, secret_of
 from dynamo.cli.backup.permissions.trust import TrustRestorePlan, TrustRestorePlanner
 from dynamo.cli.support.terminal import print_message

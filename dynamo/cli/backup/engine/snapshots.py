@@ -13,12 +13,7 @@ from dynamo.cli.backup.engine import pages, revocations
 from dynamo.cli.backup.engine.progress import format_snapshot_time
 from dynamo.cli.backup.engine.repository import BackupFileDamaged, BackupRepository
 from dynamo.cli.backup.permissions.history import PermissionHistory, PermissionIndex
-from dynamo.cli.backup.rules.snapshots import (
-    BackupState,
-    BucketState,
-    PageEntry,
-    referenced_blobs,
-)
+from dynamo.cli.backup.rules.snapshots import BackupState, BucketState, PageEntry, referenced_blobs
 from dynamo.features.backup.rules.manifest import SavedBucket
 from dynamo.features.record_transfer.rules.histories import (
     CurrentFile,

@@ -14,11 +14,7 @@ from dynamo.cli.migrate.engine.report import Progress, Report
 from dynamo.cli.migrate.engine.source import SourceError
 from dynamo.cli.migrate.engine.store import SourceStore
 from dynamo.cli.migrate.engine.target import TargetClient
-from dynamo.cli.migrate.engine.transfer import (
-    SMALL_BYTES_MAX,
-    VersionTransfer,
-    describe_loss,
-)
+from dynamo.cli.migrate.engine.transfer import SMALL_BYTES_MAX, VersionTransfer, describe_loss
 from dynamo.cli.migrate.rules.documents import has_same_settings
 from dynamo.cli.migrate.rules.plan import (
     Copy,

@@ -102,9 +102,7 @@ def digest_setting(value: SettingValue) -> str:
 
 
 def choose_settings(
-    properties: BucketProperties,
-    copied: Mapping[str, str],
-    wanted: Mapping[str, SettingValue],
+    properties: BucketProperties, copied: Mapping[str, str], wanted: Mapping[str, SettingValue]
 ) -> tuple[dict[str, SettingValue], dict[str, str], list[str]]:
     """Make the settings follow the source's, which are `wanted`, unless they were set here.
 

@@ -17,10 +17,7 @@ from dynamo.features.deliveries.http_client.limits import TargetResponse
 from dynamo.features.deliveries.interfaces import DeliveryFailed
 from dynamo.features.mirrors.remotes import RemoteRegistry
 from dynamo.features.mirrors.rules.configuration import Remote
-from dynamo.features.mirrors.s3_client.errors import (
-    FailedRequestInfo,
-    StoreRefused,
-)
+from dynamo.features.mirrors.s3_client.errors import FailedRequestInfo, StoreRefused
 from dynamo.features.s3_client.listing import (
     ListingEntry,
     make_listing_query,

@@ -17,9 +17,7 @@ from dynamo.features.s3.encryption import encryption_headers
 from dynamo.features.s3.errors import S3Error, invalid_request, malformed_xml
 from dynamo.features.s3.multipart.assembly import Completion, ListedPart, abort_upload
 from dynamo.features.s3.multipart.parts import authorize_call, require_customer_key
-from dynamo.features.s3.multipart.pending import (
-    PendingUpload,
-)
+from dynamo.features.s3.multipart.pending import PendingUpload
 from dynamo.features.s3.operations import Operations
 from dynamo.features.s3.store import S3Store, new_version_headers
 from dynamo.features.s3.uploads import read_condition, read_verified_body
