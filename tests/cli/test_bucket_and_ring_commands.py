@@ -21,6 +21,7 @@ PLAN = {
     "lowest_copies": 3,
     "why_not": None,
     "fits": True,
+    "fragments_fit": True,
 }
 
 
@@ -216,7 +217,7 @@ def test_leave_asks_the_node_itself_and_follows_the_change(store: ScriptedNode) 
     store.prepare("POST /v1/cluster/leave", Reply(202, {}))
     time = FakeTime()
     result = run_command("ring", "leave", "n3", "--yes", url=store.url, time=time)
-    assert (result.exit_code, len(time.slept)) == (0, 2)
+    assert (result.exit_code, len(time.slept)) == (0, 2), result.stderr
     assert result.stderr.endswith("n3 has left the ring.\n")
     assert sent(store, "POST") == [{}]
 

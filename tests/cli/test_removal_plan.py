@@ -38,7 +38,7 @@ def _store(monkeypatch):
 
     monkeypatch.setattr(sources, "list_folder", list_folder)
     monkeypatch.setattr(sources, "resolve_path", resolve_path)
-    monkeypatch.setattr(StoredFile, "from_entry", lambda entry: StoredFile(len(entry)))
+    monkeypatch.setattr(StoredFile, "from_entry", lambda entry: StoredFile(entry.size))
 
 
 def parse(arguments):

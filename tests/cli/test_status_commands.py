@@ -56,8 +56,8 @@ def test_status_shows_who_is_down_and_what_to_do(store: ScriptedNode) -> None:
     make_trouble(store)
     assert run_command("status", url=store.url).stdout == (
         "demo: n3 is down. All data is still available.\n"
-        "NODE  ZONE  STATE          DISK  REPLICAS  HINTS  VERSION\n"
-        "n3    z3    down for 41 s     –     8,160      –  –\n"
+        "NODE  ZONE  STATE          DISK  REPLICAS  HINTS  VERSION  PING  SYNC  P99\n"
+        "n3    z3    down for 41 s     –     8,160      –  –           –     –    –\n"
         "n1 and n2 are healthy (--all lists all nodes)\n"
         "Last backup: none recorded.\n"
         "What to do:\n"
@@ -100,8 +100,8 @@ def test_status_names_each_setting_that_differs(store: ScriptedNode) -> None:
 def test_status_shows_a_dash_for_unknown_values(store: ScriptedNode) -> None:
     make_trouble(store)
     lines = run_command("status", "--all", url=store.url).stdout.splitlines()
-    assert lines[2].split() == ["n1", "z1", "healthy", "30", "%", "8,160", "412", "1.0.0"]
-    assert lines[3].split() == ["n2", "z1", "healthy", "–", "8,160", "–", "–"]
+    assert lines[2].split() == ["n1", "z1", "healthy", "30", "%", "8,160", "412", "1.0.0", *"–––"]
+    assert lines[3].split() == ["n2", "z1", "healthy", "–", "8,160", *"–––––"]
 
 
 def test_members_are_asked_for_their_own_problems(store: ScriptedNode) -> None:

@@ -4,6 +4,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from functools import cache
 from operator import is_
+from types import LazyImportType
 from typing import Any
 
 import pytest
@@ -26,8 +27,11 @@ Picture = dict[str, tuple[Mapping[str, Any], dict[str, Any]]]
 
 
 def picture() -> Picture:
-    """Return every object in a module or class of `dynamo`, by its place."""
-    return {name: (space, dict(space)) for name, space in _namespaces()}
+    """Return every object in a module or class of `dynamo`, by its place, unless still lazy."""
+    return {
+        name: (space, {k: v for k, v in space.items() if not isinstance(v, LazyImportType)})
+        for name, space in _namespaces()
+    }
 
 
 @cache
@@ -49,7 +53,7 @@ def changes(before: Picture) -> list[str]:
 
 def _namespaces() -> Iterator[tuple[str, Mapping[str, Any]]]:
     for name, module in sorted(sys.modules.items()):
-        if name.partition(".")[0] != "dynamo":
+        if name.partition(".")[0] not in ("dynamo", "sim"):
             continue
         yield name, vars(module)
         for key, value in list(vars(module).items()):

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from dynamo.api.problems import BaseProblemJson
 from dynamo.cli.health import exit_status
 from dynamo.features.bucket_settings import quotas
 from dynamo.features.bucket_settings.usage import BucketUsageMeter
@@ -11,6 +12,7 @@ from dynamo.kernel.coordinator.buckets.bucket_totals import CACHE_S
 from dynamo.ops.capacity import watch
 from dynamo.ops.problems import quota_watch
 from dynamo.text.quotas import percent_used, warning_bytes
+from tests.support.replies import build
 from tests.support.s3 import API_PORT
 from tests.support.sites import VERSIONING, Site
 
@@ -52,7 +54,7 @@ def test_the_note_begins_at_90_percent_and_leaves_the_cluster_healthy() -> None:
     site.put("rest", bytes(100), "team")
     (note,) = list_problems(site)
     assert note["says"] == "Bucket 'team' is full: it uses 100 % of its quota of 1.0 kB."
-    assert exit_status([note]) == 0
+    assert exit_status([build(BaseProblemJson, note)]) == 0
     assert "problem" not in site.call("GET", "/readyz")
     assert b"bucket_near_quota" not in site.ask("GET", "/metrics", port=API_PORT).body
     site.call("PATCH", "/v1/buckets/team", {"max_bytes": 2000})

@@ -2,7 +2,13 @@
 
 import pytest
 
-from dynamo.text.phrases import format_count, format_names, format_seconds, format_size
+from dynamo.text.phrases import (
+    format_count,
+    format_names,
+    format_seconds,
+    format_size,
+    render_template,
+)
 
 
 @pytest.mark.parametrize(
@@ -40,3 +46,9 @@ def test_counts_and_names() -> None:
     assert format_names(["n2", "n1"]) == "n1 and n2"
     assert format_names(["n1"]) == "n1"
     assert format_names(f"n{number}" for number in range(1, 9)) == "n1, n2, n3, n4 and 4 others"
+
+
+def test_a_template_escapes_its_values_but_not_its_own_text() -> None:
+    name = "a\x1b[2J\nb"
+    assert render_template(t"{name}\n{1234:,} {'é'!r}") == "a\\x1b[2J\\nb\n1,234 'é'"
+    assert render_template(t"{name:lines}") == "a\\x1b[2J\nb"

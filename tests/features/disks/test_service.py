@@ -8,7 +8,6 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
-import msgspec
 import pytest
 from twisted.internet.defer import Deferred, succeed
 
@@ -124,8 +123,8 @@ def test_a_disk_is_not_added_under_a_second_path(machine: Machine, small: str) -
 
 
 def test_a_change_that_shrinks_the_space_reports_it(machine: Machine, small: str) -> None:
-    plan = msgspec.to_builtins(change(machine, remove=small))
-    said = " ".join(describe_plan({"node": "n1", "remove": small}, plan))
+    plan = change(machine, remove=small)
+    said = " ".join(describe_plan(DiskChange("n1", remove=small), plan))
     assert "Usable capacity shrinks from 4 GB to 3 GB." in said
     assert states(machine)[0] == ("a", "leaves", 1)
     assert change(machine, add=small).cancels_removal
