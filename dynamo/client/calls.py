@@ -54,8 +54,12 @@ class Answer[R](NodeAnswer):
 
 
 def encode_body(body: object) -> bytes:
-    """Encode JSON. Unlike msgspec, `json` takes subclasses of `str`, such as those of Django."""
-    return msgspec.json.encode(body, enc_hook=lambda value: json.loads(json.dumps(value)))
+    """Encode a caller's values as `json` does. msgspec alone would send bytes as base64 and an
+    infinite limit as null, and would refuse subclasses of `str`, such as those of Django."""
+    values = msgspec.to_builtins(
+        body, builtin_types=(bytes, bytearray), enc_hook=lambda value: json.loads(json.dumps(value))
+    )
+    return json.dumps(values).encode()
 
 
 def decode_reply[R](body: bytes, reply_type: type[R]) -> R:
@@ -75,7 +79,7 @@ def url_of(call: Call[Any]) -> str:
     """Return the path and the query of a request."""
     route, arguments = call
     path = route.template.format_map(
-        {name: quote_segment(arguments[name]) for name in route.variables}
+        {name: _quote_variable(name, arguments[name]) for name in route.variables}
     )
     query: Mapping[str, object] = arguments.get("query", {})
     if not query:
@@ -85,6 +89,13 @@ def url_of(call: Call[Any]) -> str:
         for name, value in query.items()
     }
     return f"{path}?{urlencode(texts, quote_via=quote)}"
+
+
+def _quote_variable(name: str, value: str) -> str:
+    """Keep the dots of a name that is no file's path. Nodes do not decode those of a remote."""
+    segment = quote_segment(value)
+    is_path = name in ("bucket", "key") or value in (".", "..")
+    return segment if is_path else segment.replace("%2E", ".")
 
 
 def quote_segment(name: str) -> str:

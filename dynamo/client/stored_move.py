@@ -17,7 +17,7 @@ def send_move(
     resume: bool = False,
 ) -> Answer[api.copies.MovedFile]:
     """Return the node's response, which `require_source_deleted` must then check."""
-    body = api.copies.MoveSource(*source, overwrite=overwrite, resume=resume)
+    body = api.copies.MoveSource(*source, overwrite=bool(overwrite), resume=resume)
     return post_with_keepalive(client, api.copies.move_file(*target, {}, body), {})
 
 

@@ -1,0 +1,38 @@
+"""How the call of a declared route becomes a request."""
+
+import json
+import math
+
+import pytest
+
+from dynamo import api
+from dynamo.client.calls import encode_body, url_of
+
+
+@pytest.mark.parametrize(
+    ("name", "segment"),
+    [("s3.example.com-443", "s3.example.com-443"), ("..", "%2E%2E"), ("a/%2E", "a%2F%252E")],
+)
+def test_a_name_keeps_its_dots_unless_they_would_shorten_the_path(name, segment):
+    assert url_of(api.mirrors.delete_remote(name)) == f"/v1/remotes/{segment}"
+
+
+def test_the_dots_of_a_file_are_escaped():
+    assert url_of(api.files.get_tags("a.b", "c/../d")) == "/v1/buckets/a%2Eb/tags/c%2F%2E%2E%2Fd"
+
+
+def test_an_infinite_limit_is_not_sent_as_no_limit():
+    assert json.loads(encode_body({"max_bytes": math.inf})) == {"max_bytes": math.inf}
+
+
+def test_bytes_are_not_stored_as_base64():
+    with pytest.raises(TypeError, match="bytes"):
+        encode_body(api.files.FileTags({"a": b"bytes"}))
+
+
+def test_a_subclass_of_str_is_text():
+    class SafeText(str):
+        __slots__ = ()
+
+    body = api.files.FileTags({SafeText("a"): SafeText("b")})
+    assert json.loads(encode_body(body)) == {"tags": {"a": "b"}}
