@@ -1,4 +1,4 @@
-"""The limits that the API states, and that other parts of a node enforce too."""
+"""The limits and constants that the API states, and that other parts of a node enforce too."""
 
 BUCKET_BYTES_MAX = 255
 KEY_BYTES_MAX = 1024
@@ -14,3 +14,6 @@ EXCLUDED_NAMES_MAX = 5
 
 NOTICES_MAX = 1000
 """The number of notices retained."""
+
+REGION = "us-east-1"
+"""The store's only region."""

@@ -62,7 +62,7 @@ class TreeShape:
         return cls(partitions, leaves, depth, shift)
 
     def locate(self, position: bytes) -> tuple[int, int]:
-        """Return the partition and leaf of a hash position (`dynamo.kernel.ring.ring.position`)."""
+        """Return the partition and leaf of a hash position (`dynamo.api.partitions.position`)."""
         return divmod(int.from_bytes(position, "big") >> self.shift, self.leaves)
 
     def bounds(self, partition: int, leaf: int) -> tuple[bytes, bytes | None]:

@@ -8,10 +8,10 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from dynamo.cli.client_settings import S3_CLIENTS, render_settings
 from dynamo.cli.s3_endpoint import NODE_HEADER, PROBE_PATH
 from dynamo.cli.support.balancer_address import S3_PORTS
 from dynamo.client.login import Login, store_login
-from dynamo.features.s3.commands.client_settings import S3_CLIENTS, render_settings
 from tests.support.s3 import S3Cluster
 from tests.support.scripted_node import (
     Reply,

@@ -14,8 +14,8 @@ import pytest_twisted
 from twisted.internet.defer import Deferred
 
 from dynamo.cli.balancers.upstreams import Upstream, Upstreams
+from dynamo.cli.client_settings import render_settings
 from dynamo.cli.commands.connect import BALANCERS
-from dynamo.features.s3.commands.client_settings import render_settings
 from tests.support.balancers import Balancer
 from tests.support.processes import Cluster, free_ports
 

@@ -121,6 +121,13 @@ async def test_a_node_of_the_installed_package_serves_the_console(
         await cluster.close()
 
 
+def test_the_wheel_has_each_module(wheel: Path) -> None:
+    """A folder without `__init__.py` can be imported from the checkout, but is not packaged."""
+    with zipfile.ZipFile(wheel) as archive:
+        packaged = set(archive.namelist())
+    assert {str(path.relative_to(ROOT)) for path in ROOT.glob("dynamo/**/*.py")} <= packaged
+
+
 @pytest.mark.needs("curl")
 def test_the_release_stores_a_file_through_the_wheel(tmp_path: Path, wheel: Path) -> None:
     check_installation(install(wheel, tmp_path / "env").with_name("twistd"), tmp_path)

@@ -46,14 +46,14 @@ async def test_an_error_has_the_same_subject_on_an_old_node(tmp_path):
         await cluster.steady()
         assert (await cluster.ask("new", "PUT", "/v1/buckets/box", b"")).status == 201
         check("color", "PUT", "/v1/buckets/box/objects/a?color=red")
-        check("color", "POST", "/v1/links", body={"color": "red"})
+        check("color", "POST", "/v1/links", json_body=b'{"color": "red"}')
         check("n9", "GET", "/v1/ring/plan?remove=n9")
         large = {"X-Dynamo-Meta-A": "a" * 30_000}
         check("metadata", "PUT", "/v1/buckets/box/objects/a", headers=large)
-        check("force", "PUT", "/v1/buckets/box/code", body={"code": "2+1"})
+        check("force", "PUT", "/v1/buckets/box/code", json_body=b'{"code": "2+1"}')
         with scripted_node() as target:
             target.prepare("GET /copy", *[Reply(403, b"")] * 2)
             remote = {"url": target.url, "only_for": "box/copy"}
-            check("key_id", "PUT", "/v1/remotes/far", body=remote)
+            check("key_id", "PUT", "/v1/remotes/far", json_body=json.dumps(remote).encode())
     finally:
         await cluster.close()

@@ -8,6 +8,13 @@ import click
 from dynamo.cli.balancers import haproxy, nginx
 from dynamo.cli.balancers.discovery import UNKNOWN_NAME, find_upstreams, resolve_names
 from dynamo.cli.balancers.upstreams import CA_FILE, Upstreams
+from dynamo.cli.client_settings import (
+    CA_VARIABLES,
+    KEY_ID,
+    S3_CLIENTS,
+    SECRET,
+    render_settings,
+)
 from dynamo.cli.s3_endpoint import choose_url, discover_endpoint
 from dynamo.cli.support.public_names import warn_if_internal
 from dynamo.cli.support.roster import describe_absence, list_absent_evicted, list_nodes
@@ -15,13 +22,6 @@ from dynamo.cli.support.session import Session, with_cluster
 from dynamo.cli.support.terminal import print_message
 from dynamo.client.failure import EXIT_USAGE, Failure
 from dynamo.client.node_list import node_url
-from dynamo.features.s3.commands.client_settings import (
-    CA_VARIABLES,
-    KEY_ID,
-    S3_CLIENTS,
-    SECRET,
-    render_settings,
-)
 from dynamo.text.keys import SESSION_ID
 
 BALANCERS = {"nginx": nginx.render_config, "haproxy": haproxy.render_config}

@@ -5,13 +5,13 @@ import shlex
 from collections.abc import Mapping
 from contextlib import suppress
 
+from dynamo.api.limits import REGION
 from dynamo.errors import AccessDenied, BucketExists, ResultReplaced
 from dynamo.features.access.rules.acl import decode_acl, private_acl
 from dynamo.features.access.rules.bucket_rules import ACL, OWNERSHIP
 from dynamo.features.s3.access.acls import change_bucket_acl, read_bucket_acl_headers
 from dynamo.features.s3.access.users import user_elements
 from dynamo.features.s3.call import S3Call
-from dynamo.features.s3.commands.client_settings import REGION
 from dynamo.features.s3.errors import S3Error, invalid_argument, not_implemented
 from dynamo.features.s3.listing import decode_token, encode_token
 from dynamo.features.s3.operations import Operations

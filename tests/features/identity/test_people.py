@@ -493,6 +493,12 @@ def test_adding_an_issuer_again_says_if_its_session_limit_is_dropped():
     assert "no longer shortened" in store.dynamo(command)
 
 
+def test_the_name_of_an_issuer_can_have_dots():
+    store = Company(1)
+    store.dynamo(f"issuer add id.example.com {URL} --audience store")
+    assert "id.example.com" in store.dynamo("issuer ls")
+
+
 def test_a_logout_warns_of_a_subject_that_has_never_logged_in(store):
     store.staff("job")
     store.staff("job")

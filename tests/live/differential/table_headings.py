@@ -80,7 +80,9 @@ class _Module:
         match node:
             case ast.Constant(str(heading)):
                 return (heading,)
-            case ast.Subscript(ast.Name("bucket"), ast.Constant("name")):
+            case ast.Subscript(ast.Name("bucket"), ast.Constant("name")) | ast.Attribute(
+                ast.Name("bucket"), "name"
+            ):
                 return ("the bucket's name",)
             case ast.Tuple(items) | ast.List(items) | ast.Call(ast.Name("tuple"), items):
                 return read(*items)

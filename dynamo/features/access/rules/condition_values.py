@@ -4,6 +4,7 @@ import math
 from collections.abc import Callable
 from datetime import UTC, datetime
 
+from dynamo.api.limits import REGION
 from dynamo.features.access.rules.condition_keys import (
     ANONYMOUS,
     EXISTING_TAG,
@@ -15,8 +16,6 @@ from dynamo.features.access.rules.operation import AccessOperation
 from dynamo.features.access.rules.people import is_claim_key, to_qualifier
 from dynamo.text.keys import ROLE_ACCOUNT, role_arn, session_arn_and_user_id
 from dynamo.text.timestamps import timestamp
-
-REGION = "us-east-1"
 
 _DAY_S = 24 * 3600
 _LAST_MS = 253_402_300_799_999

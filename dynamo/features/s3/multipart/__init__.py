@@ -7,7 +7,7 @@ An incomplete upload is stored in hidden records:
     KEY \\0 list/UPLOAD/ETAG/ID    the claim of a completion in progress (`outcome`)
     \\0 upload/KEY \\0 UPLOAD       the upload marker, with the object's headers
 
-Parts are co-located with their object (`dynamo.kernel.ring.ring.position`), so completion only
+Parts are co-located with their object (`dynamo.api.partitions.position`), so completion only
 writes a record that references their chunks. An upload id begins with its creation time.
 
 `creation`, `parts`, `completion` and `listings` are the S3 operations. The other modules also serve

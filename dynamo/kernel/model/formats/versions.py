@@ -3,7 +3,7 @@
     KEY            the `null` version, written while versioning was off or suspended
     KEY \0 # ID    any other version
 
-All hash to the partition of KEY (`dynamo.kernel.ring.ring.position`). IDs sort newest first.
+All hash to the partition of KEY (`dynamo.api.partitions.position`). IDs sort newest first.
 """
 
 from dynamo.kernel.model.bucket import BucketProperties

@@ -4,8 +4,7 @@ import re
 from string import Template
 from urllib.parse import urlsplit
 
-REGION = "us-east-1"
-"""The store's only region."""
+from dynamo.api.limits import REGION
 
 KEY_ID = "YOUR-KEY-ID"
 SECRET = "YOUR-SECRET"
