@@ -54,12 +54,14 @@ class Answer[R](NodeAnswer):
 
 
 def encode_body(body: object) -> bytes:
-    """Encode a caller's values as `json` does. msgspec alone would send bytes as base64 and an
-    infinite limit as null, and would refuse subclasses of `str`, such as those of Django."""
+    """Encode JSON. msgspec alone would send a caller's bytes as base64 and an infinite limit as
+    null, and would refuse subclasses of `str`, such as those of Django."""
     values = msgspec.to_builtins(
-        body, builtin_types=(bytes, bytearray), enc_hook=lambda value: json.loads(json.dumps(value))
+        body,
+        builtin_types=(bytes, bytearray, memoryview),
+        enc_hook=lambda value: json.loads(json.dumps(value)),
     )
-    return json.dumps(values).encode()
+    return json.dumps(values, ensure_ascii=False).encode()
 
 
 def decode_reply[R](body: bytes, reply_type: type[R]) -> R:

@@ -25,9 +25,14 @@ def test_an_infinite_limit_is_not_sent_as_no_limit():
     assert json.loads(encode_body({"max_bytes": math.inf})) == {"max_bytes": math.inf}
 
 
-def test_bytes_are_not_stored_as_base64():
-    with pytest.raises(TypeError, match="bytes"):
-        encode_body(api.files.FileTags({"a": b"bytes"}))
+@pytest.mark.parametrize("kind", [bytes, bytearray, memoryview])
+def test_bytes_are_not_stored_as_base64(kind):
+    with pytest.raises(TypeError, match=kind.__name__):
+        encode_body(api.files.FileTags({"a": kind(b"bytes")}))
+
+
+def test_text_is_not_escaped_because_bodies_are_limited():
+    assert encode_body({"prefix": "я"}) == '{"prefix": "я"}'.encode()
 
 
 def test_a_subclass_of_str_is_text():
