@@ -48,7 +48,7 @@ class Application:
 
 
 def is_write(method: str, body: bytes) -> bool:
-    is_check = b'"dry_run":true' in body or body.startswith(b'{"steps":')
+    is_check = b'"dry_run": true' in body or body.startswith(b'{"steps":')
     return method != "GET" and not is_check
 
 
