@@ -11,11 +11,13 @@ from typing import Any
 import attrs
 import pytest
 
+from dynamo.api.cluster import ClusterJson
 from dynamo.cli.rollout.kubernetes import StatefulSet
 from dynamo.cli.rollout.rules import HealthReport, NodeStatus
 from dynamo.cli.rollout.steps import STUCK_AFTER_S, Rollout
 from dynamo.client.failure import Failure
 from dynamo.client.node_client import Timing
+from tests.support.replies import build
 
 pytestmark = pytest.mark.long
 
@@ -60,7 +62,7 @@ def make_unready(name: str, problem: str, live: str, ring: str = "012", **member
         for digit in sorted({*live, *ring})
     ]
     joined_at = NEVER if len(live) == 1 else 0
-    status = NodeStatus(problem, {"node": name, "members": members})
+    status = NodeStatus(problem, build(ClusterJson, node=name, members=members))
     return Node("old", 0, 0, joined_at, NEVER, joined_at, status=status)
 
 
@@ -100,7 +102,11 @@ class Kubernetes:
             return HealthReport(None, "No pod is ready.")
         nodes = {name: node for name, node in self.nodes.items() if node.is_member}
         members = [
-            {"name": name, "liveness": "alive" if node.joined_at <= self.now else "dead"}
+            {
+                "name": name,
+                "liveness": "alive" if node.joined_at <= self.now else "dead",
+                "partitions": 100,
+            }
             for name, node in nodes.items()
         ]
         evicted = [name for name, node in self.nodes.items() if node.is_evicted]
@@ -111,7 +117,7 @@ class Kubernetes:
             if node.status and node.status.problem and name not in may_be_unready
         ]
         absent = [{"name": name, "liveness": "dead"} for name in evicted if name not in nodes]
-        cluster = {"members": members, "evicted": evicted, "evicted_members": absent}
+        cluster = build(ClusterJson, members=members, evicted=evicted, evicted_members=absent)
         return HealthReport(cluster, "".join(reasons[:1]))
 
     def fetch_status(self, pod: str) -> NodeStatus | None:
@@ -346,7 +352,7 @@ def test_scaling_down_waits_for_a_node_that_has_just_given_up_its_partitions(lef
     def check_health(*_: object) -> HealthReport:
         liveness = "left" if cluster.now >= left_at else "alive"
         members = [{"name": "store-2", "liveness": liveness, "partitions": 0}]
-        return HealthReport({"members": members, "evicted": [], "evicted_members": []}, "")
+        return HealthReport(build(ClusterJson, members=members), "")
 
     cluster.check_health = check_health
     if left_at == NEVER:

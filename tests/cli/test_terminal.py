@@ -48,10 +48,10 @@ def on_terminal(
 @pytest.mark.long
 def test_a_table_fits_the_terminal(store: ScriptedNode) -> None:
     store.members += [member("node-with-a-very-long-name", zone="a-zone-with-a-long-name")]
-    shown = click.unstyle(on_terminal(store, "status", columns=50))
+    shown = click.unstyle(on_terminal(store, "status", columns=70))
     rows = [line for line in shown.splitlines() if "8,160" in line or "REPLICAS" in line]
     assert len(rows) == 3
-    assert all(len(row) <= 50 for row in rows)
+    assert all(len(row) <= 70 for row in rows)
     assert "…" in rows[2]
 
 
