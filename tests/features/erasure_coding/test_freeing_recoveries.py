@@ -117,7 +117,7 @@ def test_a_holder_that_was_evicted_during_the_purge_frees_its_fragments():
 
 
 def test_orphans_are_reported_and_freed_on_consent(monkeypatch):
-    for module in (orphans, orphans_api):
+    for module in (orphans, orphans_api.api):
         monkeypatch.setattr(module, "PAGE_FILES", 2)
     fleet = OperatedFleet(1, 3)
     encode_files(fleet)

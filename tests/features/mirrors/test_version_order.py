@@ -3,11 +3,13 @@
 import pytest
 from click.testing import CliRunner
 
+from dynamo.api.mirrors import VerifiedPage
 from dynamo.cli.mirrors.verify_report import VerificationTotals
 from dynamo.cli.root import root
 from dynamo.features.mirrors import replicator
 from tests.features.backup.conftest import Operator
 from tests.support.cluster import API_PORT
+from tests.support.replies import build
 from tests.support.sites import make_sites, settle
 
 each_protocol = pytest.mark.parametrize("is_native", [True, False])
@@ -39,7 +41,8 @@ def test_a_retained_version_is_not_served_unnoticed(monkeypatch, is_native, chan
         for options in ({"depth": "listing"}, {"repair": True}, {}):
             assert here.verify(mirror, **options) == {"k": "different"}
         totals = VerificationTotals()
-        totals.add_page(here.call("POST", f"/v1/buckets/box/mirrors/{mirror}/verify", {}))
+        page = here.call("POST", f"/v1/buckets/box/mirrors/{mirror}/verify", {})
+        totals.add_page(build(VerifiedPage, page))
         advice = totals.format_summary(has_read=False, has_repaired=False)
         assert "Erase that version on the target" in advice
         assert "--repair" not in advice
