@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from dynamo.api.secret import SecretStateJson
 from dynamo.cli.commands.secret import explain_completion
 from dynamo.features.secret_rotation.rules import DROP
 from dynamo.http.certificates import BadCertificate, read_cert_and_key
@@ -15,6 +16,7 @@ from dynamo.kernel.wire.secret_proof import PROOF_PREFIX
 from sim.shell import RequestFailed
 from tests.features.secret_rotation.test_secret_rotation import NAMES, Rotating
 from tests.kernel.peers.test_certificates import operated
+from tests.support.replies import build
 
 pytestmark = pytest.mark.long
 
@@ -59,7 +61,9 @@ class CertifiedCluster(Rotating):
 def test_an_excluded_node_stays_out_and_its_replacement_joins(tmp_path, monkeypatch):
     cluster = CertifiedCluster(tmp_path, monkeypatch, {"n1": 2})
     cluster.exclude_n3()
-    assert "Before n3 can rejoin" in explain_completion(cluster.ask("/v1/secret"))
+    assert "Before n3 can rejoin" in explain_completion(
+        build(SecretStateJson, cluster.ask("/v1/secret"))
+    )
     cluster.restart("n1")
     cluster.start("n3")
     cluster.check_n3_is_out()
@@ -120,7 +124,7 @@ def test_proofs_begin_only_with_an_exclusion(tmp_path, monkeypatch):
     assert not cluster.rotate().startswith(PROOF_PREFIX)
     assert cluster.exclude_n3().startswith(PROOF_PREFIX)
     state = cluster.ask("/v1/secret", at="n2")
-    assert "A certificate alone admits no node" in explain_completion(state)
+    assert "A certificate alone admits no node" in explain_completion(build(SecretStateJson, state))
     assert "NOT lock out n3" in explain_completion(state | {"requires_proof": False})
     cluster.start("n3")
     cluster.check_n3_is_out()
