@@ -10,6 +10,7 @@ from contextlib import closing, suppress
 from http.client import HTTPException, HTTPSConnection
 from typing import NamedTuple
 
+from msgspec import UNSET
 lazy from cryptography import x509
 lazy from service_identity import CertificateError, VerificationError
 lazy from service_identity import cryptography as identity
@@ -145,7 +146,7 @@ def _is_running(session: Session, config: Config) -> bool:
         )
         if response.status == 200:
             # A node that requires access keys hides its name from unauthenticated clients.
-            return response.value.node in (None, config.node.name)
+            return response.value.node in (UNSET, config.node.name)
     return bool(config.tls.cert or config.is_exposed) and _is_running_with_any_certificate(config)
 
 

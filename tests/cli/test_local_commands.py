@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.cli.setup.unit import quote_for_systemd
-from tests.support.scripted_node import ScriptedNode, problem, run_command
+from tests.support.scripted_node import Reply, ScriptedNode, problem, run_command
 
 PATIENT = """
 from dynamo.cli import main
@@ -111,6 +111,15 @@ def test_a_missing_login_is_no_fault_of_the_configuration(store: ScriptedNode) -
     assert result.exit_code == 4
     assert result.stdout.startswith("note  Only this machine was checked, not the cluster.")
     assert "ok    node.yaml is valid." in result.stdout
+
+
+def test_a_node_that_hides_its_name_counts_as_running(store: ScriptedNode) -> None:
+    port = store.url.rpartition(":")[2]
+    listen = f"listen: {{api: '127.0.0.1:{port}', cluster: '127.0.0.1:1'}}"
+    Path("node.yaml").write_text(f"{listen}\nnode: {{name: n1}}")
+    store.prepare("GET /healthz", Reply(200, {"status": "up"}))
+    result = run_command("doctor", "--conf", "node.yaml", url=store.url)
+    assert f"ok    n1 is running on 127.0.0.1:{port}." in result.stdout
 
 
 def test_the_doctor_checks_a_configuration(store: ScriptedNode) -> None:

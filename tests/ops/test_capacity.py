@@ -5,10 +5,12 @@ from typing import Any
 
 import pytest
 
+from dynamo.api.cluster import RoomJson
 from dynamo.api.model import DiskSpace
 from dynamo.cli.capacity import capacity_lines
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.ops.capacity.store import USAGE_HISTORY_KEY
+from tests.support.replies import build
 from tests.support.s3 import S3Cluster
 
 GB, DAY = 10**9, 86400
@@ -53,7 +55,7 @@ def test_capacity_is_reported_and_its_history_survives_a_restart() -> None:
     store.pass_days(7, free=62 * GB)
     room = store.room()
     assert [sample["used"] for sample in room["history"]] == [1000, 5000, 5000]
-    assert list(capacity_lines(room)) == [
+    assert list(capacity_lines(build(RoomJson, room))) == [
         "Files take 5 kB. Remaining capacity: 62 GB with 3 replicas each. The disks have 186 GB "
         "free of 300 GB.",
         "Buckets: photos 5 kB.",
@@ -69,7 +71,7 @@ def test_capacity_is_reported_and_its_history_survives_a_restart() -> None:
 @pytest.mark.long
 def test_a_member_that_is_down_is_reported_and_the_files_still_count() -> None:
     store = Store()
-    assert list(capacity_lines(store.room())) == [], "no disk is known"
+    assert list(capacity_lines(build(RoomJson, store.room()))) == [], "no disk is known"
     store.pass_days(0, free=90 * GB)
     store.cluster.up[2].kill()
     store.cluster.pass_time(30)

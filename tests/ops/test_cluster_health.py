@@ -6,9 +6,11 @@ from socket import gaierror
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from dynamo.api.problem_reports import merge_reports
+from dynamo.api.problems import BaseProblemJson
 from dynamo.client.network_errors import NetworkError
 from dynamo.errors import StorageFault
 from dynamo.features.erasure_coding.rules.problems import fragments_orphaned
@@ -18,6 +20,7 @@ from dynamo.ops.problems.rules.snapshot import Problem
 from sim.clients.http_client import request_bytes
 from tests.support.commanded_cluster import CommandedCluster
 from tests.support.operated_fleet import OperatedFleet
+from tests.support.replies import build
 
 pytestmark = pytest.mark.long
 
@@ -213,9 +216,8 @@ def test_ten_consoles_cause_no_more_peer_requests_than_one(monkeypatch):
 
 
 def test_the_outage_of_one_node_is_attributed_to_it():
-    outage = {"code": "quorum_lost", "about": "n2", "says": "Only 1 node is up."}
+    outage = build(BaseProblemJson, code="quorum_lost", about="n2", says="Only 1 node is up.")
     (problem,) = merge_reports([], {"n2": [outage]}, ("n1", "n2"))
-    assert problem["says"] == "n2 reports: Only 1 node is up."
-    assert merge_reports([{**outage, "about": "n1"}], {"n2": [outage]}, ("n1", "n2")) == [
-        {**outage, "about": "n1"}
-    ]
+    assert problem.says == "n2 reports: Only 1 node is up."
+    own = replace(outage, about="n1")
+    assert merge_reports([own], {"n2": [outage]}, ("n1", "n2")) == [own]

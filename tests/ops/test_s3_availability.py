@@ -5,8 +5,10 @@ from typing import Any
 
 import pytest
 
+from dynamo.api.redundancy import FailureTolerance
 from dynamo.cli.diagnosis import describe_tolerance
 from tests.support.cluster import API_PORT
+from tests.support.replies import build
 from tests.support.s3 import ADMIN, WITH_KEYS, Answer, S3Cluster
 
 pytestmark = pytest.mark.long
@@ -74,14 +76,14 @@ def test_a_rest_cluster_gets_no_critical_alert_until_an_s3_request_fails() -> No
     for path in ("/", "/photos?versioning", "/photos?location", "/minio/health/cluster"):
         assert store.s3.ask("GET", path).status == 200
     assert store.s3.ask("OPTIONS", "/photos/k0").status < 500
-    line = describe_tolerance(store.ask("/v1/problems")["tolerance"])
+    line = describe_tolerance(build(FailureTolerance, store.ask("/v1/problems")["tolerance"]))
     assert line.startswith("2 nodes may stop without failing requests, or 1 with S3 clients.")
 
     store.kill("n3", "n4")
     report = store.ask("/v1/redundancy")
     assert (store.critical_problems(), report["unavailable_buckets"]) == ([], NONE)
     assert report["apis"]["s3"]["unavailable_buckets"]["list"] == ["other", "photos"]
-    line = describe_tolerance(report["tolerance"])
+    line = describe_tolerance(build(FailureTolerance, report["tolerance"]))
     assert line.startswith("Requests may fail if a node stops. S3 requests would already fail.")
     metrics = store.rest("GET", "/metrics").body
     assert b"dynamo_redundancy_availability_spare 0" in metrics

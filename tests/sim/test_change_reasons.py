@@ -3,10 +3,12 @@
 import pytest
 from twisted.internet.task import deferLater
 
+from dynamo.api.ring import RingChangeJson
 from dynamo.cli.health import describe_ring_change
 from dynamo.errors import NotReady
 from dynamo.kernel.rebalance import drain
 from sim.shell import Cluster
+from tests.support.replies import build
 
 pytestmark = pytest.mark.long
 
@@ -58,7 +60,7 @@ def test_a_slow_drain_shows_its_progress_and_is_blocked_only_once_it_is_stuck(mo
         assert blocked() == []
     change = cluster.ask("/v1/cluster", at="n1")["change"]
     assert (change["records_verified"], change["records_left"]) == (7, 3)
-    assert describe_ring_change(change).startswith(
+    assert describe_ring_change(build(RingChangeJson, change)).startswith(
         "n3 is leaving, 3 records left to verify, about "
     )
     for _ in range(20):

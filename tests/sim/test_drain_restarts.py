@@ -3,9 +3,11 @@
 import pytest
 from twisted.internet.task import deferLater
 
+from dynamo.api.ring import RingChangeJson
 from dynamo.cli.health import describe_ring_change
 from dynamo.kernel.rebalance import drain
 from sim.shell import Cluster
+from tests.support.replies import build
 
 pytestmark = pytest.mark.long
 
@@ -73,7 +75,9 @@ def test_the_status_names_an_owner_that_has_lost_data(cluster, damage) -> None:
     cluster.run(3 * RECORD_S)
     change = read_change(cluster)
     assert change["records_verified"] < FILES // 2
-    assert "The verification started over, because " in describe_ring_change(change)
+    assert "The verification started over, because " in describe_ring_change(
+        build(RingChangeJson, change)
+    )
     finish(cluster)
 
 
@@ -82,5 +86,7 @@ def test_the_status_names_the_restart_of_the_leaving_node(cluster) -> None:
     cluster.stop("n3")
     cluster.start("n3")
     cluster.run(2 * RECORD_S)
-    assert describe_ring_change(read_change(cluster)).endswith("because n3 has restarted.")
+    assert describe_ring_change(build(RingChangeJson, read_change(cluster))).endswith(
+        "because n3 has restarted."
+    )
     finish(cluster)

@@ -125,7 +125,9 @@ def test_proofs_begin_only_with_an_exclusion(tmp_path, monkeypatch):
     assert cluster.exclude_n3().startswith(PROOF_PREFIX)
     state = cluster.ask("/v1/secret", at="n2")
     assert "A certificate alone admits no node" in explain_completion(build(SecretStateJson, state))
-    assert "NOT lock out n3" in explain_completion(state | {"requires_proof": False})
+    assert "NOT lock out n3" in explain_completion(
+        build(SecretStateJson, state, requires_proof=False)
+    )
     cluster.start("n3")
     cluster.check_n3_is_out()
 
