@@ -118,9 +118,10 @@ class NodeClient:
 
     def call[R](self, call: Call[R], **options: Unpack[RequestOptions]) -> Answer[R]:
         """Send the request of a declared route, as `request` does."""
+        url = url_of(call)  # First, because it explains a name that is not UTF-8.
         if (body := call.arguments.get("body")) is not None:
             options.setdefault("json_body", encode_body(body))
-        answer = Answer(call, self.request(call.route.method, url_of(call), **options))
+        answer = Answer(call, self.request(call.route.method, url, **options))
         self.on_answer(answer)
         return answer
 

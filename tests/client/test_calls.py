@@ -6,7 +6,9 @@ import math
 import pytest
 
 from dynamo import api
+from dynamo.client import Client, Failure
 from dynamo.client.calls import encode_body, url_of
+from tests.support.scripted_node import scripted_node
 
 
 @pytest.mark.parametrize(
@@ -41,3 +43,8 @@ def test_a_subclass_of_str_is_text():
 
     body = api.files.FileTags({SafeText("a"): SafeText("b")})
     assert json.loads(encode_body(body)) == {"tags": {"a": "b"}}
+
+
+def test_a_name_that_is_not_utf8_is_refused_before_the_body_is_encoded():
+    with scripted_node() as node, pytest.raises(Failure, match="not valid UTF-8"):
+        Client(node.url).move("photos", "a\udc80", "photos", "b\udc80")
