@@ -24,7 +24,7 @@ ENV PATH=/opt/dynamo/bin:$PATH HOME=/data _DYNAMO_CONTAINER=1
 # mode of its folder, so that any user can write to it. COPY keeps the modes of the clone, which
 # depend on its umask.
 RUN twistd --help > /dev/null && chmod -R u=rwX,go=rX /etc/dynamo \
-    && install --directory --owner=1000 --group=1000 --mode=1777 /data /secrets
+    && install --directory --owner=1000 --group=1000 --mode=1777 /data /metadata /secrets
 # The release workflow adds the version, the revision and the source.
 LABEL org.opencontainers.image.title="dynamo-node" \
     org.opencontainers.image.description="A leaderless, S3-compatible object store" \

@@ -25,6 +25,8 @@ node:
                            # e.g. [/mnt/a, /mnt/b]. Disks are weighted by size. Each gets a process
                            # and a cluster port, regardless of `processes`. To remove one, use
                            # `dynamo disk remove` (docs/guides/disks.md)
+  metadata_dir: null       # directory on an SSD for the databases of all disks and processes, e.g.
+                           # /mnt/ssd/dynamo; null: each is beside its chunks. A restart moves them
   compress: false          # compress new files above 64 KiB with zstd if that saves an eighth
 
 listen:                    # host:port where this node listens; put IPv6 in quotes: "[::1]:8001"

@@ -40,6 +40,7 @@ PRESETS = {
     "--diagnosis": _combined_preset("diagnosis", "lasting faults, and check their diagnosis"),
     "--replication": Preset("concurrent clients, and check every commit", running.plan),
     "--retries": Preset("frequent client retries", running.plan_with_retries),
+    "--ssds": Preset("the loss of the disk with a host's databases", running.plan_with_ssds),
     "--codes": Preset("erasure coding under concurrent clients", running.plan_with_erasure_coding),
 }
 """The presets, by their flags."""

@@ -12,6 +12,7 @@ from sim.combined import run as combined_run
 from sim.combined.overlaps import Pair, list_missing_partners
 from sim.combined.plan import OPTIONS
 from sim.faults import faults
+from sim.faults.ssds import SSD_KINDS
 from sim.oracle.invariants import INVARIANTS
 from sim.outcome import Outcome
 from sim.seed_workers import SimulatorCrash
@@ -23,7 +24,7 @@ ENOUGH_SEEDS = 100
 PRINTED_VIOLATIONS_MAX = 5
 """Maximum number of violations printed per seed."""
 
-REPLICATION_FLAGS = ("--replication", "--retries", "--codes")
+REPLICATION_FLAGS = ("--replication", "--retries", "--codes", "--ssds")
 """The presets that `sim.oracle` checks. All others are combined runs."""
 
 REPLAY_COMMAND = "python -m sim --seed {seed}{options} --trace"
@@ -35,6 +36,8 @@ class SeedBatchReport:
     def __init__(self, flag: str = "") -> None:
         self._flag = flag
         self._fault_kinds = faults.KINDS if flag in REPLICATION_FLAGS else combined_run.KINDS
+        if flag == "--ssds":
+            self._fault_kinds = SSD_KINDS
         self.seeds = 0
         self.tally = InvariantTally()
         self.fault_counts: Counter[str] = Counter()

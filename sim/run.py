@@ -21,6 +21,7 @@ from sim.combined.sizes import using_sizes
 from sim.faults import faults, host_disks, hosts, pauses, scenarios
 from sim.faults.faults import FAILURES, FaultInjector
 from sim.faults.network import LINK_KINDS
+from sim.faults.ssds import add_ssds
 from sim.node_logs import watching_logs
 from sim.oracle.oracle import Oracle
 from sim.outcome import Outcome
@@ -89,6 +90,13 @@ def plan_with_erasure_coding(seed: int) -> Plan:
     else:
         run_plan = _plan_for_hosts(seed, rng.choice(SIZES_WITH_CODES), seconds, HOSTS_MAX)
     return erasure_coding.add_erasure_coding(rng, _with_readers(run_plan))
+
+
+def plan_with_ssds(seed: int) -> Plan:
+    """Generate a plan whose hosts have their databases on SSDs. Half of them use erasure coding."""
+    rng = Random(f"{seed}:ssds")
+    run_plan = plan_with_erasure_coding(seed) if rng.random() < 0.5 else plan(seed)
+    return attrs.evolve(run_plan, has_ssds=True) if is_hints_only(seed) else add_ssds(rng, run_plan)
 
 
 def plan_with_retries(seed: int) -> Plan:
@@ -314,6 +322,7 @@ def run(
             processes=plan.processes,
             processes_max=plan.room,
             disks=plan.disks,
+            has_ssds=plan.has_ssds,
             chunk_bytes=plan.chunk_bytes,
         )
         world.has_random_preference = "random_preference" in plan.features

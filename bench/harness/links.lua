@@ -4,6 +4,7 @@
 --
 -- A PUT sends so many new bytes to the next link. A GET takes any link. If BYTES is not 0, it asks
 -- for 16 KiB at a random place of a file of that size. wrk does not send the first request.
+-- The method GET-ONCE takes the next link instead, and ends with the last one. It needs SECONDS.
 -- After SECONDS it sends no more requests, and ends as soon as all have a response.
 
 local RANGE = 16384
@@ -22,12 +23,12 @@ end
 
 local function drain_after(seconds)
    local deadline
-   local open = 0
+   local open, sent = 0, 0
    function response() open = open - 1 end
    function delay()
       deadline = deadline or now() + seconds
-      if now() < deadline then
-         open = open + 1
+      if now() < deadline and (method ~= "GET-ONCE" or sent + 1 < #links) then
+         open, sent = open + 1, sent + 1
          return 0
       end
       if open == 0 then
@@ -53,6 +54,10 @@ function request()
       count = count + 1
       local line = "PUT " .. assert(links[count], "more requests than links") .. head
       return line .. ("Content-Length: %d\r\n\r\n%016d"):format(size, count) .. rest
+   end
+   if method == "GET-ONCE" then
+      count = count + 1
+      return "GET " .. links[math.min(count, #links)] .. head .. "\r\n"
    end
    local first = size > 0 and math.random(0, size - RANGE)
    local range = first and ("Range: bytes=%d-%d\r\n"):format(first, first + RANGE - 1) or ""

@@ -217,6 +217,7 @@ def start_nodes(
     enter: Sequence[Callable[[], object] | None] = (),
     processes: int = PROCESSES,
     zones: int = 0,
+    node_settings: Sequence[str] = (),
     find_port: Callable[[], int] = free_port,
 ) -> list[Process]:
     """Start nodes that run the code in `tree`, and wait until they form a cluster and are ready.
@@ -225,7 +226,7 @@ def start_nodes(
     `s3_ports` are the ports for S3, one for each node. With `keys` clients need an access
     key, and `Process.ask` sends the administrator's token. `tls` is for clients and between the
     nodes. `enter` has a function for each node, which is called in its process first. The nodes
-    are spread over `zones`, or else each has its own.
+    are spread over `zones`, or else each has its own. `node_settings` has each one's for `launch`.
     """
     variables = {"DYNAMO_CLUSTER_ADMIN_TOKEN": ADMIN_TOKEN} if keys else {}
     if keys:
@@ -249,6 +250,7 @@ def start_nodes(
                 zone=f"z{index % (zones or count) + 1}",
                 s3_port=s3_ports[index] if s3_ports else None,
                 processes=processes,
+                node_settings=node_settings[index] if node_settings else "",
                 tree=tree,
                 enter=enter[index] if enter else None,
                 variables=variables,
@@ -303,13 +305,15 @@ def launch(
     s3_port: int | None = None,
     processes: int = PROCESSES,
     twistd: Sequence[str] = TWISTD,
+    node_settings: str = "",
     **of_process: Any,
 ) -> Process:
     """Start one node and return at once.
 
     `ports` are its API port and its cluster port. It serves S3 if it has an `s3_port`. `seeds` are
     the cluster ports of members. Its data goes to the folder `name` in `folder`. `twistd` is the
-    command that runs it. `of_process` has further arguments of `Process`.
+    command that runs it. `of_process` has further arguments of `Process`. `node_settings` is
+    added to the section `node`.
     """
     api, cluster = ports
     conf = folder / f"{name}.yaml"
@@ -317,6 +321,7 @@ def launch(
     s3 = "" if s3_port is None else f", s3: 127.0.0.1:{s3_port}"
     # Earlier releases do not know this key.
     several = f", processes: {processes}" if processes > 1 else ""
+    several += node_settings and f", {node_settings}"
     # Unlike `local`, every release knows this value.
     access = "" if "access:" in more else "access: open\n"
     conf.write_text(

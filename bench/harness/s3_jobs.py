@@ -46,7 +46,7 @@ def measure_price(store: Store, units: int, work: Callable[[], object]) -> Price
     return Price(wall / units * 1e3, (store.cpu() - cpu) / units * 1e3)
 
 
-def _load(
+def send_load(
     store: Store,
     method: str,
     links: Sequence[str],
@@ -86,12 +86,12 @@ def put_and_get(what: str, size: int, clients: int, each_s_max: int) -> Job:
     def job(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price]]:
         keys = [f"{prefix}{number}" for number in range(each_s_max * seconds)]
         links = [store.link("PUT", key) for key in keys]
-        stored, price = _load(store, "PUT", links, size, clients, seconds, drain)
+        stored, price = send_load(store, "PUT", links, size, clients, seconds, drain)
         yield f"PUT {what}", price
         # Without draining, the last PUTs were still on their way, and not in order.
         certain = keys[1 : max(3, stored if drain else stored - 2 * clients)]
         links = [store.link("GET", key) for key in certain]
-        yield f"GET {what}", _load(store, "GET", links, 0, clients, seconds, drain)[1]
+        yield f"GET {what}", send_load(store, "GET", links, 0, clients, seconds, drain)[1]
 
     return job
 
@@ -131,7 +131,7 @@ def _parts(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price
     key, body = f"{prefix}file", make_large_body()
     yield "PUT 256 MiB in parts", measure_price(store, 1, lambda: put_in_parts(store, key, body))
     links = [store.link("GET", key)]
-    yield "16 KiB out of 256 MiB, 8 clients", _load(store, "GET", links, LARGE, 8, seconds)[1]
+    yield "16 KiB out of 256 MiB, 8 clients", send_load(store, "GET", links, LARGE, 8, seconds)[1]
 
 
 def mixed_workload() -> Job:
@@ -175,14 +175,19 @@ def mixed_workload() -> Job:
     return job
 
 
+def count_names(store: Store, prefix: str, delimiter: str = "", element: bytes = b"<Key>") -> int:
+    """List all pages, and count an element. `delimiter` is "" or a parameter with its `&`."""
+    query, found, token = f"{delimiter}list-type=2&prefix={quote(prefix, safe='')}", 0, ""
+    while True:
+        page, _ = store.ask("GET", f"?{token and f'continuation-token={token}&'}{query}")
+        found += page.count(element)
+        if not (token := _element(page, "NextContinuationToken")):
+            return found
+
+
 def _listings(store: Store, prefix: str, seconds: int) -> Iterator[tuple[str, Price]]:
     def list_all(delimiter: str, element: bytes, expected: int) -> None:
-        query, found, token = f"{delimiter}list-type=2&prefix={quote(prefix, safe='')}", 0, ""
-        while True:
-            page, _ = store.ask("GET", f"?{token and f'continuation-token={token}&'}{query}")
-            found += page.count(element)
-            if not (token := _element(page, "NextContinuationToken")):
-                break
+        found = count_names(store, prefix, delimiter, element)
         if found != expected:
             raise SystemExit(f"{store.url} lists {found} names instead of {expected}.")
 
@@ -221,7 +226,7 @@ def list_folder(folders: int, files: int, clients: int) -> Job:
             raise SystemExit(f"{store.url} does not list all {files} files of a folder.")
         query = {"delimiter": "/", "list-type": "2"}
         links = [store.link_bucket({**query, "prefix": folder}) for folder in prefixes]
-        _, price = _load(store, "GET", links, 0, clients, seconds, drain=True)
+        _, price = send_load(store, "GET", links, 0, clients, seconds, drain=True)
         yield f"list {files:,} files, {clients} clients", price
 
     return job

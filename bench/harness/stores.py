@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
@@ -71,6 +72,9 @@ class Store:
 
     syncs: bool = False
     """True if Garage syncs data and metadata, which it does not by default."""
+
+    hard_disks: Sequence[Sequence[Path]] = ()
+    """The disks for each server's data. Garage keeps its metadata in `folder`."""
 
     def machine_of(self, port: int) -> Machine:
         if self.last_machine is not None and port == self.ports[-1]:
@@ -211,8 +215,9 @@ def _start_minio(store: Store) -> None:
         (certs / "CAs/own.crt").write_bytes((certs / "public.crt").read_bytes())
     machines = {port: store.machine_of(port) for port in store.ports}
     drives = [
-        f"http{'s' * store.tls}://{machine.address}:{port}{machine.disk}/{port}"
-        for port, machine in machines.items()
+        f"http{'s' * store.tls}://{machine.address}:{port}{disk}/{port}"
+        for number, (port, machine) in enumerate(machines.items())
+        for disk in (store.hard_disks[number] if store.hard_disks else [machine.disk])
     ]
     settings = {"ROOT_USER": KEY[0], "ROOT_PASSWORD": KEY[1], "CI_CD": "1", "BROWSER": "off"}
     variables = {f"MINIO_{name}": value for name, value in settings.items()}
@@ -240,9 +245,15 @@ def _start_garage(store: Store) -> None:
     for number, port in enumerate(store.ports):
         machine = store.machine_of(port)
         address = f"{machine.address}:{free_port()}"
+        data_dir = f'"{machine.disk}/data{number}"'
+        if store.hard_disks:
+            entries = (
+                f'{{path = "{d}/data", capacity = "100G"}}' for d in store.hard_disks[number]
+            )
+            data_dir = f"[{', '.join(entries)}]"
         (store.folder / f"{number}.toml").write_text(
             f'metadata_dir = "{machine.disk}/meta{number}"\n'
-            f'data_dir = "{machine.disk}/data{number}"\nreplication_factor = 3\n'
+            f"data_dir = {data_dir}\nreplication_factor = 3\n"
             f"data_fsync = {syncs}\nmetadata_fsync = {syncs}\n"
             f'rpc_secret = "{SECRET.encode().hex()}"\n'
             f'rpc_bind_addr = "{address}"\nrpc_public_addr = "{address}"\n'
@@ -362,16 +373,33 @@ def imitate_network() -> None:
         Path("/proc/sys/net/ipv4", setting).write_text(value)
 
 
+def _configure_disks(disks: Sequence[Path], ssd: Path | None) -> str:
+    settings = f"disks: [{', '.join(map(str, disks))}]"
+    return settings if ssd is None else f"{settings}, metadata_dir: {tempfile.mkdtemp(dir=ssd)}"
+
+
 @contextmanager
-def running_store(name: str, size: int = 3, tree: Path = ROOT, **of_ours: Any) -> Iterator[Store]:
+def running_store(
+    name: str,
+    size: int = 3,
+    tree: Path = ROOT,
+    *,
+    hard_disks: Sequence[Sequence[Path]] = (),
+    has_ssd: bool = False,
+    **of_ours: Any,
+) -> Iterator[Store]:
     """Yield a store with an empty bucket. `name` is in `LABELS`, and `tree` has our code.
 
-    `of_ours` has further arguments of `running_cluster`, which the other stores ignore.
+    `of_ours` has further arguments of `running_cluster`, which the other stores ignore. With
+    `has_ssd`, our databases are not on the `hard_disks`.
     """
     program = program_of(name)
     tls = name.endswith("-tls")
     with scratch_folder() as folder, ExitStack() as stack:
         if program == "ours":
+            if hard_disks:
+                ssd = folder if has_ssd else None
+                of_ours["node_settings"] = [_configure_disks(disks, ssd) for disks in hard_disks]
             cluster = stack.enter_context(
                 running_cluster(size, s3=True, keys=True, tls=tls, tree=tree, **of_ours)
             )
@@ -381,6 +409,7 @@ def running_store(name: str, size: int = 3, tree: Path = ROOT, **of_ours: Any) -
             wait_for_ring(cluster.nodes)
         else:
             store = Store(folder, [free_port() for _ in range(size)], tls)
+            store.hard_disks = hard_disks
             store.syncs = name.endswith("-sync")
             stack.callback(store.kill)
             OTHERS[program](store)

@@ -43,6 +43,16 @@ class DiskSpace(msgspec.Struct, frozen=True, omit_defaults=True):
     inodes_free: int = 0
     """Free inodes, of which each chunk file needs one. 0 if the file system has no inode limit."""
 
+    metadata_size: int = 0
+    """The size of the file system with the database, if that is another one. Otherwise 0."""
+
+    metadata_free: int = 0
+
+    @property
+    def store_free(self) -> int:
+        """The free bytes of the file system with the database."""
+        return self.metadata_free if self.metadata_size else self.free
+
 
 class Progress(msgspec.Struct, frozen=True):
     """Progress of a node that recovers data."""

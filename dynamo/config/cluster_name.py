@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from dynamo.common.paths import exists
+from dynamo.common.paths import lexists
 from dynamo.config.first_start import other_seeds, with_effective_secret
 from dynamo.config.schema import Config
 from dynamo.config.secret_folder import SecretFolder
@@ -66,7 +66,7 @@ def adopt_name(config: Config, host_name: str, folder: SecretFolder | None = Non
     if (
         seeds
         and config.cluster.name == ClusterConfig().name
-        and not exists(folder.data_dir / "store")
+        and not lexists(folder.data_dir / "store")
     ):
         secret = next(iter(with_effective_secret(config).cluster.secrets), "")
         if (name := discover_name(seeds, secret)) == derive_name(secret or host_name):

@@ -96,9 +96,10 @@ def build(values: Mapping[Any, Any], *, base: Path = Path(), host_name: str = "n
     if isinstance(node.setdefault("name", host_name), str):
         check_setting("node.name", node["name"])
     node.setdefault("data_dir", f"./data/{node['name']}")
-    if isinstance(node["data_dir"], str | Path):
-        check_setting("node.data_dir", node["data_dir"])
-        node["data_dir"] = Path(os.path.abspath(base / node["data_dir"]))
+    for key in ("data_dir", "metadata_dir"):
+        if isinstance(node.get(key), str | Path):
+            check_setting(f"node.{key}", node[key])
+            node[key] = Path(os.path.abspath(base / node[key]))
     node["disks"] = _parse_disk_paths(node.get("disks"), base)
     access = _choose_access(access, sections["bootstrap"])
     for dotted_key in _PATHS:

@@ -17,6 +17,7 @@ from dynamo.common.atomic_file import replace_file
 from dynamo.common.paths import exists, is_file
 from dynamo.config.environment import variable_for_setting
 from dynamo.config.schema import Config
+from dynamo.kernel.storage.directory.store_link import REPLICATED_FILE
 from dynamo.runtime.systemd_service import MEMORY_VARIABLE
 
 _DESCRIPTOR_FOLDERS = (Path("/dev"), Path("/dev/fd"), Path("/proc/self/fd"))
@@ -33,6 +34,15 @@ class StoreMemory(msgspec.Struct, frozen=True):
 
 def with_store_memory(config: Config, environ: Mapping[str, str]) -> Config:
     """Return a loaded configuration with the path of the file, and with what the file says."""
+    config = _with_memory_file(config, environ)
+    # A node whose SSD was replaced gets an empty database, but its directory remembers its peers.
+    marker = config.node.data_dir / REPLICATED_FILE
+    if config.earlier_store is None and exists(marker, if_unknown=False):
+        return msgspec.structs.replace(config, earlier_store=marker)
+    return config
+
+
+def _with_memory_file(config: Config, environ: Mapping[str, str]) -> Config:
     conf = config.file
     if conf is None or not is_file(conf, if_unknown=False) or conf.parent in _DESCRIPTOR_FOLDERS:
         return config

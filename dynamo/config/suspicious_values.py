@@ -111,7 +111,7 @@ def find_comments(
 
 def is_harmful_typo(typo: ConfigError) -> bool:
     """Return True if a typo could make a secret guessable, or put data in the wrong directory."""
-    return is_secret(typo.key) or typo.key in ("node.data_dir", "node.disks")
+    return is_secret(typo.key) or typo.key in ("node.data_dir", "node.disks", "node.metadata_dir")
 
 
 def find_ambiguous_values(

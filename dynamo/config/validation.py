@@ -16,7 +16,7 @@ from typing import Any
 import attrs
 
 from dynamo.api.limits import TOKEN_CHARS_MIN
-from dynamo.config.member_settings import PORT_STEP, member_config
+from dynamo.config.member_settings import PORT_STEP, member_config, member_directory
 from dynamo.config.schema import BootstrapConfig, Config, ConfigError
 from dynamo.errors import BadRequest
 from dynamo.kernel.gossip.swim.member import (
@@ -28,7 +28,7 @@ from dynamo.kernel.gossip.swim.member import (
 )
 from dynamo.kernel.hosts import PROCESSES_MAX
 from dynamo.kernel.model.names import check_bucket
-from dynamo.kernel.settings import GossipConfig, ReplicationConfig
+from dynamo.kernel.settings import GossipConfig, NodeConfig, ReplicationConfig
 from dynamo.text.decoding import has_unexpanded_variable
 from dynamo.text.keys import ID_RULE, SECRET_RULE, is_key_id, is_key_secret
 from dynamo.text.values import MalformedQuantity
@@ -118,6 +118,11 @@ _BOOLEAN = SettingRule("true or false", "one of these words")
 _FILE = SettingRule("the path of a file", "e.g. /etc/dynamo/secret, or null for none")
 _PEM_FILE = SettingRule("the path of a PEM file", "e.g. /etc/dynamo/cert.pem, or null for none")
 
+
+def _is_directory_path(value: object) -> bool:
+    return str(value).isprintable() and not str(value).startswith("~")
+
+
 RULES: dict[str, SettingRule] = {
     "node.name": SettingRule(
         f"{_NAME} or '~'", "e.g. n1", lambda value: _is_name(value) and "~" not in value
@@ -125,7 +130,7 @@ RULES: dict[str, SettingRule] = {
     "node.data_dir": SettingRule(
         "a directory path (~ is not expanded)",
         "e.g. ./data/n1",
-        lambda value: str(value).isprintable() and not str(value).startswith("~"),
+        _is_directory_path,
     ),
     "node.zone": SettingRule(_NAME, "e.g. z1", _is_name),
     "node.weight": SettingRule("a number above 0", "e.g. 1.0", _is_positive),
@@ -138,6 +143,11 @@ RULES: dict[str, SettingRule] = {
         f"a list of up to {PROCESSES_MAX - 1} different directories (~ is not expanded)",
         "e.g. [/mnt/disk1, /mnt/disk2]",
         lambda value: len(set(value)) == len(value) < PROCESSES_MAX,
+    ),
+    "node.metadata_dir": SettingRule(
+        "a directory path (~ is not expanded), or null",
+        "e.g. /mnt/ssd/dynamo",
+        lambda value: value is None or (_is_directory_path(value) and value != ""),
     ),
     "node.compress": _BOOLEAN,
     "listen.api": SettingRule(ADDRESS_SYNTAX, 'e.g. 127.0.0.1:8001 or "[::1]:8001"'),
@@ -354,11 +364,22 @@ def check_setting_consistency(config: Config) -> None:
     for key in ("secret", "admin_token", "metrics_token"):
         if None not in (getattr(config.cluster, key), getattr(config.cluster, f"{key}_file")):
             raise ConfigError(f"cluster.{key}_file", f"conflicts with cluster.{key}; keep one")
+    _check_metadata_dir(config.node)
     _check_bootstrap(config.bootstrap)
     _check_addresses(config)
     _check_ranges(config)
     _check_processes(config)
     _check_fits_gossip_packet(member_config(config, config.node.processes - 1))
+
+
+def _check_metadata_dir(node: NodeConfig) -> None:
+    """Raise `ConfigError` if the directory is inside one that the node may empty."""
+    processes = (member_directory(node.data_dir, index) for index in range(1, PROCESSES_MAX))
+    parts = (node.data_dir / "store", node.data_dir / "chunks", *processes)
+    for folder in (*parts, *(disk for disk in node.disks if disk != node.data_dir)):
+        if node.metadata_dir is not None and node.metadata_dir.is_relative_to(folder):
+            problem = f"is inside {folder}; give it a directory of its own, e.g. /mnt/ssd/dynamo"
+            raise ConfigError("node.metadata_dir", problem)
 
 
 def _check_bootstrap(bootstrap: BootstrapConfig) -> None:

@@ -43,6 +43,7 @@ Hardware and capacity:
 
     multicore           several processes on one host, each a ring member
     disks               several disks on one host, each a ring member
+    metadata_dir        the databases of all disks on an SSD
     space_usage         what holds the space of a full disk
     compaction          returns the unused space of the database to the disk
     erasure_coding      background conversion of large files from replicas to fragments

@@ -94,6 +94,9 @@ class NodeConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     disks: Local[tuple[Path, ...]] = ()
     """Mount points of this host's data disks. Each disk is served by its own process."""
 
+    metadata_dir: Local[Path | None] = None
+    """Holds the databases of all disks and processes. If None, each is beside its chunks."""
+
     compress: Shared[bool] = False
     """Compress new chunks if that saves at least an eighth of their size."""
 

@@ -18,6 +18,7 @@ from dynamo.config.first_start import Preparation, prepare_secrets
 from dynamo.config.machine_check import is_foreign_address
 from dynamo.config.member_settings import member_directory
 from dynamo.config.verbatim import record_verbatim
+from dynamo.features.disks.folders import list_member_dirs
 from dynamo.features.multicore.directory_marker import may_hold_only_replica
 from dynamo.http.spool import Spool
 from dynamo.kernel.assembly.environment import Environment
@@ -90,5 +91,10 @@ def open_data_directory(
     host_dir = host.host_directory if host else config.node.data_dir
     neighbor_dirs = [member_directory(host_dir, index) for index in range(config.node.processes)]
     return open_directory(
-        config, reactor, on_damage, has_only_replicas=is_missed, neighbor_dirs=neighbor_dirs
+        config,
+        reactor,
+        on_damage,
+        has_only_replicas=is_missed,
+        neighbor_dirs=neighbor_dirs,
+        list_host_dirs=tuple if config.node.process else partial(list_member_dirs, host_dir),
     )

@@ -58,6 +58,7 @@ from dynamo.features.lifecycle.task import LifecycleTask
 from dynamo.features.merge_conflicts.api import MergeConflictsApi
 from dynamo.features.merge_conflicts.consent import MergeConsentService
 from dynamo.features.merge_conflicts.service import MergeConflictService
+from dynamo.features.metadata_dir.service import MetadataDirWatcher
 from dynamo.features.migration.api import MigrationApi
 from dynamo.features.migration.buckets import BucketMigrations
 from dynamo.features.migration.problems import MigrationProblems
@@ -176,11 +177,10 @@ class FeatureServices:
         self.erasure_coding = ErasureCodingService(kernel)
         self.space = _add_space_planner(kernel, self.erasure_coding)
         self.processes = LocalProcesses(view, kernel.cluster.identity, kernel.env.reactor)
-        self.disks = DiskService(kernel, preparation.host_directory, self.erasure_coding.forecasts)
+        self._add_disk_features()
         self.access = AccessControl(kernel, preparation, sealing_keys)
         self.identity = IdentityService(self.access, http_clients)
         self.usage = _add_usage_meter(kernel, self.access)
-        self.salvage = DiskSalvager(kernel, self.erasure_coding.rebalance)
         self.bootstrap = Bootstrapper(
             config.bootstrap, self.access.keys, coordinator, kernel.env.reactor
         )
@@ -197,6 +197,17 @@ class FeatureServices:
         self.rebuild = AutomaticRebuild(kernel, self.erasure_coding.forecasts, self.audit)
         self.compaction = _add_compaction(kernel, config)
         self._add_peer_handlers()
+
+    def _add_disk_features(self) -> None:
+        kernel, config = self._kernel, self._preparation.config
+        self.disks = DiskService(
+            kernel,
+            self._preparation.host_directory,
+            self.erasure_coding.forecasts,
+            metadata_dir=config.node.metadata_dir,
+        )
+        self.salvage = DiskSalvager(kernel, self.erasure_coding.rebalance)
+        self._metadata_dir = MetadataDirWatcher(kernel, config)
 
     def _add_peer_handlers(self) -> None:
         kernel = self._kernel
@@ -239,6 +250,7 @@ class FeatureServices:
             self.merge_conflicts,
             MigrationProblems(self._kernel.storage.buckets),
             self.compaction,
+            self._metadata_dir,
             SnapshotHoldService(self._kernel),
         )
 
@@ -250,6 +262,7 @@ class FeatureServices:
         self.secret_check.start()
         self.settings.start()
         self.rebuild.start()
+        self._metadata_dir.start()
         if self._preparation.config.node.process == 0:  # The primary holds the host's secrets.
             if self._preparation.starts_cluster and not self._kernel.storage.node_state.actor:
                 log_new_cluster(self._preparation)
@@ -266,6 +279,7 @@ class FeatureServices:
         self.secret_check.stop()
         self.settings.stop()
         self.rebuild.stop()
+        self._metadata_dir.stop()
         await self.deliveries.stop()
         self.changes.waiters.stop()
 

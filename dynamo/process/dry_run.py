@@ -16,6 +16,7 @@ from dynamo.config.member_settings import member_config
 from dynamo.config.secret_folder import DryRunSecretFolder
 from dynamo.errors import DynamoError
 from dynamo.features.audit.recorder import explain_unwritable_file
+from dynamo.features.disks.folders import list_member_dirs
 from dynamo.features.disks.rules.disk_list import find_fault
 from dynamo.features.disks.start import StartupDisks, prepare_startup_disks
 from dynamo.features.multicore.directories import find_used_indexes, is_handed_over
@@ -23,6 +24,7 @@ from dynamo.features.multicore.directory_marker import may_hold_only_replica
 from dynamo.http.certificates import load_client_port_cert
 from dynamo.kernel.peers.member_tls import member_certificate
 from dynamo.kernel.storage.directory.opening import check_directory, check_directory_writable
+from dynamo.kernel.storage.directory.store_location import StoreLocation
 from dynamo.kernel.storage.disk.files import check_writable, suggest_remedy
 
 
@@ -96,7 +98,10 @@ class DryRun:
         check_directory_writable(member.node.data_dir)
         if not (self.is_running or is_handed_over(member.node.data_dir)):
             is_missed = may_hold_only_replica(member, self.config.node.data_dir)
-            check_directory(member, has_only_replicas=is_missed)
+            host_dirs = () if member.node.process else list_member_dirs(member.node.data_dir)
+            check_directory(member, has_only_replicas=is_missed, list_host_dirs=lambda: host_dirs)
+        elif self.is_running:
+            StoreLocation(member.node).check_destination()
 
     def _check_audit_file(self) -> None:
         if (path := self.config.log.audit) is None:

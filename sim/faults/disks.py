@@ -4,7 +4,7 @@ Bit flips, wipes and rollbacks destroy data. They are confined to one node until
 recovered, since no store could survive the loss of every replica.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
 from typing import Any
@@ -102,7 +102,7 @@ class DiskFaultInjector:
         if fault.kind == "wipe":
             self._processes.restart_downed_nodes(fault_id)
         elif fault.kind == "roll_back":
-            self._roll_back(fault_id, host)
+            self.roll_back(host, partial(host.drive.roll_back, self._snapshots.pop(fault_id)))
         else:
             self._apply_faults(host)
 
@@ -173,10 +173,11 @@ class DiskFaultInjector:
         else:
             host.drive.wipe()
 
-    def _roll_back(self, fault_id: int, host: Host) -> None:
+    def roll_back(self, host: Host, restore: Callable[[], None]) -> None:
+        """Kill a node, call `restore`, and start it again."""
         if host.node is not None:
             self._world.kill(host.name)
-        host.drive.roll_back(self._snapshots.pop(fault_id))
+        restore()
         self._oracle.record_data_loss(host.name)
         self._processes.start_node(host.name)
         self._poll_as_operator(host)

@@ -20,6 +20,7 @@ from sim.faults.network import FIREWALLS, LINK_KINDS, LinkFaultInjector
 from sim.faults.observer import FaultOracle
 from sim.faults.processes import PROCESS_KINDS, ProcessFaultInjector
 from sim.faults.ring_changes import JOIN_KINDS, RING_KINDS, RingChangeInjector
+from sim.faults.ssds import SSD_KINDS, SsdFaultInjector
 from sim.world.disk import SimulatedDrive
 from sim.world.plan import UNTIL_END_S, PlannedFault, PlanParameters, rounded_fault
 from sim.world.world import World
@@ -229,6 +230,7 @@ class FaultInjector:
         self._rings = RingChangeInjector(
             world, self._processes, self._disks, oracle, self._are_links_healthy
         )
+        self._ssds = SsdFaultInjector(world, self._processes, self._disks, oracle)
         self._host_disks = DiskChangeInjector(world, self._processes, self._disks, oracle)
         if len(world.names) > len(world.process_counts):
             world.schedule.callLater(
@@ -327,9 +329,12 @@ class FaultInjector:
         | DiskFaultInjector
         | RingChangeInjector
         | DiskChangeInjector
+        | SsdFaultInjector
     ):
         if kind in LINK_KINDS:
             return self._links
+        if kind in SSD_KINDS:
+            return self._ssds
         if kind in RING_KINDS:
             return self._rings
         if kind in HOST_DISK_KINDS:

@@ -208,7 +208,8 @@ class QuiescentStateChecker:
                 is_sweeping = node.kernel.background.runner.status("sweep").state == "running"
                 has_proposals = any(proposal_rows.walk_proposals(sim_host.drive.view()))
                 is_pinned = any(map(node.records.pins.has_replication_pin, leftover_chunks))
-                if is_sweeping or has_proposals or is_pinned:
+                is_kept = node.records.keeps_chunks() or node.records.kept_folders
+                if is_sweeping or has_proposals or is_pinned or is_kept:
                     return True
         return False
 

@@ -112,6 +112,8 @@ class SimulatedDrive:
         """If True, every operation that needs space fails with `StorageFull`."""
         self.has_reserve = True
         """If False, a full drive also rejects commits that free space."""
+        self.is_ssd_mounted = True
+        """If False, commits fail."""
         self.bytes_max = bytes_max
         """Size of the drive in bytes, or None if it is unlimited."""
         self.counts: Counter[str] = Counter()
@@ -133,10 +135,15 @@ class SimulatedDrive:
         if self.is_open:
             raise StorageFault("The data directory is in use by another process.")
         process = DiskThreadScheduler(self.latency, self.dead_references)
-        self._disk = self._make_disk(
-            process, SimEngine(self._store, self.free_space, lambda: self.has_reserve)
-        )
+        engine = SimEngine(self._store, self.free_space, lambda: self.has_reserve)
+        engine.check_mounted = self._check_ssd_mounted
+        self.chunk_files.restore_unclaimed()
+        self._disk = self._make_disk(process, engine)
         return self._disk
+
+    def _check_ssd_mounted(self) -> None:
+        if not self.is_ssd_mounted:
+            raise StorageFault("The store was moved or deleted while this node runs.")
 
     def _make_disk(self, process: DiskThreadScheduler, engine: SimEngine) -> SimDisk:
         return SimDisk(process, engine, SimChunkStore(self.chunk_files, process, self.free_space))
@@ -250,6 +257,8 @@ class SimulatedDrive:
     def wipe(self) -> None:
         """Delete the data directory. The drive must be closed."""
         self._restore(DriveSnapshot(MemoryStore().tables, {}, 0))
+        self.chunk_files.unclaimed.clear()
+        self.chunk_files.needs_audit = False
         self.counts["wiped"] += 1
 
     def snapshot(self) -> DriveSnapshot:
@@ -267,6 +276,12 @@ class SimulatedDrive:
         """Durably restore the data directory from a snapshot. The drive must be closed."""
         self._restore(snapshot)
         self.counts["rolled_back"] += 1
+
+    def replace_ssd(self, snapshot: DriveSnapshot | None) -> None:
+        """Restore only the database from a snapshot, or empty it. The drive must be closed."""
+        snapshot = snapshot or DriveSnapshot(MemoryStore().tables, {}, 0)
+        self.roll_back(attrs.evolve(snapshot, chunks=self.chunk_files.live))
+        self.chunk_files.needs_audit = True
 
     def _restore(self, snapshot: DriveSnapshot) -> None:
         self._check_closed()

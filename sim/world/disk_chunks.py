@@ -19,7 +19,8 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
 from dynamo.errors import MissingChunks, StorageFault, StorageFull
-from dynamo.kernel.storage.disk.chunks import IN_QUARANTINE, ChunkSize, verify_digest
+from dynamo.kernel.storage.disk.chunk_notes import ChunkNotes
+from dynamo.kernel.storage.disk.chunks import IN_QUARANTINE, ChunkSize, digest_of, verify_digest
 from dynamo.kernel.storage.disk.disk import CHUNK_THREADS
 from dynamo.kernel.storage.disk.staging import StagedChunk, StagingArea
 from sim.world.disk_timing import DiskThreadScheduler
@@ -74,6 +75,11 @@ class SimChunkFileSystem:
         """The files in `live` that the node has moved to its quarantine."""
         self.misread: set[bytes] = set()
         """The chunks for which the drive currently returns wrong bits, whatever it stores."""
+        self.notes: ChunkNotes | None = None
+        """Set if the database is on an SSD."""
+        self.needs_audit = False
+        """True from a replacement of that SSD until a node has audited the chunks."""
+        self.unclaimed: dict[bytes, bytes] = {}
         self._live_bytes = 0
         self._seconds = seconds
         self.change_count = 0
@@ -175,6 +181,18 @@ class SimChunkFileSystem:
             if change.digest == digest and change.data == old_data:
                 change.data = data
 
+    def reclaim(self, digest: bytes) -> None:
+        if digest in self.unclaimed and digest not in self.live:
+            self.set(digest, data := self.unclaimed.pop(digest))
+            self.sync_names([digest])
+            if digest_of(data) != digest:
+                self.flipped.add(digest)
+
+    def restore_unclaimed(self) -> None:
+        """Do what a start does before an audit."""
+        for digest in list(self.unclaimed) if self.needs_audit else ():
+            self.reclaim(digest)
+
     def has(self, digest: bytes) -> bool:
         return digest in self.live and digest not in self.quarantined
 
@@ -199,9 +217,6 @@ class SimChunkStore:
     `free_space` returns the free bytes: None if unlimited, and negative if the drive is full.
     """
 
-    needs_audit = False
-    """Always False: a simulated drive never loses its chunks separately from its metadata."""
-
     before_compressing: Callable[[], Deferred[None]] | None = None
     """Simulated drives do not compress."""
 
@@ -212,6 +227,7 @@ class SimChunkStore:
         free_space: Callable[[bool], int | None],
     ) -> None:
         self._files = files
+        self.notes = files.notes
         self._process = process
         self.is_complete: Callable[[], bool] = lambda: False
         self.was_complete = False
@@ -224,6 +240,14 @@ class SimChunkStore:
         files.sync_names(list(files.live))  # As `FileChunks` does.
         self._stopped: Deferred[None] | None = None
         files.clear_temps()
+
+    @property
+    def needs_audit(self) -> bool:
+        return self._files.needs_audit
+
+    @needs_audit.setter
+    def needs_audit(self, needs_audit: bool) -> None:
+        self._files.needs_audit = needs_audit
 
     def write(
         self,
@@ -267,12 +291,21 @@ class SimChunkStore:
     def delete(self, digest: bytes) -> None:
         self._check_alive()
         self._staging.discard(digest)
-        self.set_aside(digest)
+        if digest in self._files.live:
+            self._files.set(digest, None)
 
     def set_aside(self, digest: bytes) -> None:
         self._check_alive()
         if digest in self._files.live:
+            self._files.unclaimed[digest] = self._files.live[digest]
             self._files.set(digest, None)
+
+    def reclaim(self, digest: bytes) -> Deferred[bool]:
+        self._files.reclaim(digest)
+        return succeed(self.has(digest))
+
+    def has_any(self, digests: Sequence[bytes]) -> Deferred[bool]:
+        return succeed(any(d in self._files.live or d in self._files.unclaimed for d in digests))
 
     def count_empty(self, first_bytes: Sequence[int]) -> Deferred[int]:
         return self._submit(self._count_empty(first_bytes))

@@ -40,6 +40,7 @@ class SimEngine(DriveReadHandle):
         has_reserve: Callable[[], bool] = lambda: True,
     ) -> None:
         self.store = store
+        self.check_mounted: Callable[[], None] = lambda: None
         self.has_reserve = has_reserve
         self.free_space = free_space
         self._is_holding = False
@@ -145,6 +146,7 @@ class SimEngine(DriveReadHandle):
         return LeafPageRun(b"", 1.0)
 
     def _attempt_commit(self, jobs: Sequence[Job]) -> list[Any]:
+        self.check_mounted()
         if self.pending_commit is not None:
             # An earlier commit in the same call has returned, so it must be durable.
             self.publish_commit()

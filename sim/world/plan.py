@@ -168,6 +168,9 @@ class Plan:
     disks: dict[str, tuple[int, ...]] = attrs.field(factory=dict)
     """Initial disk size of each process, for multi-disk hosts. The primary's may be 0."""
 
+    has_ssds: bool = False
+    """True if each host has its databases on an SSD."""
+
     chunk_bytes: int = 0
     """Overrides the chunk size and the inline body threshold, unless 0."""
 

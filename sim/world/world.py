@@ -31,6 +31,7 @@ from dynamo.kernel.coordinator.bodies.uploads import LARGE_CHUNK_FACTOR
 from dynamo.kernel.hosts import host_of, is_first, member_name, members_by_host, process_index_of
 from dynamo.kernel.ring.layout.host_disks import HostDisk, HostDiskList
 from dynamo.runtime.folder import MemoryFolder
+from sim.world.chunk_notes import SimChunkNotes
 from sim.world.disk import SimulatedDrive
 from sim.world.message_text import CLUSTER
 from sim.world.network import Machine, Network
@@ -102,10 +103,11 @@ class World:
         processes: Mapping[str, int] | None = None,
         processes_max: int = 1,
         disks: Mapping[str, Sequence[int]] | None = None,
+        has_ssds: bool = False,
         chunk_bytes: int = 0,
     ) -> None:
         self.seed = seed
-        self._chunk_bytes = chunk_bytes
+        self._chunk_bytes, self._has_ssds = chunk_bytes, has_ssds
         self.schedule = VirtualTimeScheduler()
         self.trace = TraceRecorder(self.schedule.seconds, write, on=traced)
         self.network = Network(self.schedule, Random(f"{seed}:network"), self.trace)
@@ -138,10 +140,13 @@ class World:
         """Nodes that have not joined the cluster yet, or have left it."""
         self.member_since = dict.fromkeys(self.members, float("-inf"))
         """Virtual time at which each member first started as a member."""
-        for name in self.names:
-            self.hosts[name] = self.make_host(name, _make_ip(name, hosts.index(host_of(name)) + 1))
+        self._add_machines(hosts)
 
     # The machines.
+
+    def _add_machines(self, hosts: Sequence[str]) -> None:
+        for name in self.names:
+            self.hosts[name] = self.make_host(name, _make_ip(name, hosts.index(host_of(name)) + 1))
 
     def make_host(self, name: str, ip: str) -> Host:
         """Add a machine with an empty disk to the network, configured as the node `name`."""
@@ -152,6 +157,8 @@ class World:
             Random(f"{self.seed}:disk:{name}"),
             has_cold_cache=has_cold_cache,
         )
+        if self._has_ssds:
+            drive.chunk_files.notes = SimChunkNotes()
         # Real clocks are a little wrong even if they are synchronized.
         clock_offset_s = Random(f"{self.seed}:clock:{host_of(name)}").uniform(-0.05, 0.05)
         wall_clock = WallClock(self.schedule, clock_offset_s)

@@ -18,6 +18,8 @@ class MemoryChunks:
     `bytes_max` at any time to fill the disk or to make room.
     """
 
+    notes = None
+
     def __init__(
         self,
         run: Executor = run_inline,

@@ -31,6 +31,11 @@ storage:
   className: ""
   # Volumes of each node, each with this size and its own process. Choose this at installation.
   volumes: 1
+  # A further volume for the databases, such as an SSD beside hard disks (docs/guides/disks.md).
+  # An empty size means none. Choose this at installation.
+  metadata:
+    size: ""
+    className: ""
 
 # When a node or a volume has been down for this long, such as 1h, the others rebuild its data
 # (docs/guides/automatic-rebuild.md). Empty leaves that to an operator.

@@ -66,7 +66,7 @@ _PROMINENT_CODES = (
     *MAINTENANCE_PREFIXES,
 )
 
-_EXPLAINED_CODES = ("quorum_lost", "disk_full", "disk_fills")
+_EXPLAINED_CODES = ("quorum_lost", "disk_full", "disk_fills", "metadata_fills")
 _CAVEAT_CODES = (*REDUNDANCY_CODES, HEALTH_UNKNOWN)
 """Even as notes, these keep the cluster from being called healthy."""
 

@@ -17,12 +17,13 @@ lazy from dynamo.config.environment import apply_overrides
 lazy from dynamo.config.yaml_file import resolve_config
 lazy from dynamo.config.yaml_text import parse_yaml, read_text
 lazy from dynamo.features.disks.folders import read_disk_list
+lazy from dynamo.kernel.storage.directory.store_link import STORE, read_link
 
 
 class ServicePaths(NamedTuple):
     data_dir: str
     written_folders: tuple[str, ...] = ()
-    """The data directory, the disks, and the folder of the audit log."""
+    """The data directory, the disks, the metadata directory, and the folder of the audit log."""
 
     read_files: tuple[str, ...] = ()
 
@@ -56,6 +57,10 @@ def find_service_paths(conf: str, default_data_dir: str) -> ServicePaths:
         warn(t"The unit ignores the paths in {conf}: {problem:lines}.")
         return ServicePaths(default_data_dir)
     folders = [config.node.data_dir, *config.node.disks]
+    # A store that leaves its metadata directory is deleted there.
+    with suppress(OSError):
+        linked_store = read_link(config.node.data_dir / STORE)
+        folders += filter(None, (config.node.metadata_dir, linked_store and linked_store.parent))
     with suppress(OSError):
         if disk_list := read_disk_list(config.node.data_dir):
             folders += [Path(disk.folder) for disk in disk_list.disks if disk.folder]

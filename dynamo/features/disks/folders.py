@@ -12,10 +12,15 @@ from typing import Protocol
 import msgspec
 
 from dynamo.common.atomic_file import is_leftover_temp_file, replace_file
+from dynamo.common.paths import is_dir
+from dynamo.config.member_settings import member_directory
 from dynamo.errors import DynamoError
 from dynamo.features.disks.rules.disk_list import DiskList, DiskProbeResult, Label
+from dynamo.features.multicore.directories import find_used_indexes
+from dynamo.kernel.storage.disk.devices import identify_file_system
 from dynamo.kernel.storage.disk.files import disk_space, drop_cache
 from dynamo.kernel.storage.disk.label import read_label
+from dynamo.kernel.storage.disk.mount_points import find_unmounted
 from dynamo.runtime.blocked_threads import read_io_wait
 from dynamo.runtime.systemd_sandbox import DYNAMIC_USER_IDS, find_protecting_unit
 
@@ -25,7 +30,6 @@ LABEL = "disk.json"
 LIST = "disks.json"
 """The disk list file in the node's data directory."""
 
-FSTAB = "/etc/fstab"
 
 _NO_DATA = frozenset((LABEL, f"{LABEL}.new", "lost+found"))
 
@@ -54,7 +58,9 @@ def probe_folder(folder: str, *, is_suspect: bool = False) -> DiskProbeResult:
         drop_cache(os.path.join(folder, LABEL))
     try:
         names = {name for name in os.listdir(folder) if not is_leftover_temp_file(name)}
-        space = disk_space(folder)
+        chunks_dir = os.path.join(folder, "chunks")
+        content_dir = chunks_dir if "chunks" in names and is_dir(chunks_dir) else folder
+        space = disk_space(content_dir)
         label = _read_label(Path(folder)) if LABEL in names else None
         chunks_label = read_label(Path(folder)) if label is None else None
         is_read_only = bool(os.statvfs(folder).f_flag & os.ST_RDONLY)
@@ -67,10 +73,11 @@ def probe_folder(folder: str, *, is_suspect: bool = False) -> DiskProbeResult:
             is_writable=os.access(folder, os.W_OK | os.X_OK),
             protecting_unit=find_protecting_unit(folder) if is_read_only or label is None else "",
             has_dynamic_user=os.getuid() in DYNAMIC_USER_IDS,
-            file_system=space.id or str(os.stat(folder).st_dev),
+            file_system=_identify(content_dir),
+            own_file_system=_identify(folder),
             size=space.size,
             free=space.free,
-            unmounted="" if LABEL in names else _find_unmounted(Path(folder)),
+            unmounted="" if LABEL in names else find_unmounted(Path(folder)),
         )
     except OSError as error:
         is_missing = error.errno == errno.ENOENT
@@ -97,21 +104,14 @@ def is_probe_starved(folder: str) -> bool:
     return set(waits) == {None}
 
 
+def _identify(folder: str) -> str:
+    return identify_file_system(folder) or str(os.stat(folder).st_dev)
+
+
 def _read_label(folder: Path) -> Label | None:
     with suppress(ValueError):
         return msgspec.json.decode((folder / LABEL).read_bytes(), type=Label)
     return None
-
-
-def _find_unmounted(folder: Path) -> str:
-    with suppress(OSError), open(FSTAB, errors="replace") as lines:
-        for fields in (line.partition("#")[0].split() for line in lines):
-            mount_point = fields[1].replace("\\040", " ") if len(fields) > 2 else ""
-            # `ismount` does not detect bind mounts within one file system.
-            is_disk = mount_point.startswith("/") and "bind" not in "".join(fields[3:4])
-            if is_disk and folder.is_relative_to(mount_point) and not os.path.ismount(mount_point):
-                return mount_point
-    return ""
 
 
 def write_label(folder: str, label: Label) -> None:
@@ -137,6 +137,15 @@ def read_disk_list(data_dir: Path) -> DiskList | None:
         return None
     except ValueError:
         return DiskList()
+
+
+def list_member_dirs(data_dir: Path) -> list[Path]:
+    """Return the directories of all processes of a host."""
+    disk_list = read_disk_list(data_dir)
+    if disk_list is None:
+        indexes = sorted(find_used_indexes(data_dir))
+        return [data_dir, *(member_directory(data_dir, i) for i in indexes)]
+    return [data_dir, *(Path(disk.folder) for disk in disk_list.disks if disk.folder)]
 
 
 def update_disk_list(data_dir: Path, change: Callable[[DiskList | None], DiskList]) -> DiskList:

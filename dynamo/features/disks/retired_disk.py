@@ -19,6 +19,7 @@ from dynamo.features.multicore.directories import PRESERVED_PREFIX
 from dynamo.kernel.hosts import PROCESSES_MAX
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.model.record import Version
+from dynamo.kernel.storage.directory.store_link import has_database, read_link
 from dynamo.kernel.storage.disk.chunk_files import decode_content
 from dynamo.kernel.storage.disk.chunks import verify_digest
 from dynamo.kernel.storage.disk.files import read_device
@@ -77,6 +78,11 @@ class RetiredDisk:
         Raises `OSError`, and at the end `StorageFault` if a part of the store was unreadable.
         """
         path = self.folder / "store" / DATA_FILE
+        if (target := read_link(path.parent)) and not has_database(target):
+            raise StorageFault(
+                f"The database of {self.folder} is missing, so only its replicas were salvaged. To "
+                f"salvage its fragments and list its other files, copy it to {target}."
+            )
         gaps = list[UnreadableRange]()
         with closing(LmdbFileParser(str(path))) as file:
             trees = next(

@@ -65,6 +65,7 @@ class DiskService:
     data_dir: Path
     codes: CodeForecaster | None = None
     folders: DiskFileOperations = local_folders
+    metadata_dir: Path | None = None
 
     _has_checked_list: bool = False
 
@@ -100,7 +101,8 @@ class DiskService:
         load = await in_thread(partial(forecast.load, view.ring))
         try:
             stored_list = await in_thread(partial(self.folders.read_disk_list, self.data_dir))
-            paths = filter(None, (change.add, "/", str(self.data_dir)))
+            metadata_dir = self.metadata_dir and str(self.metadata_dir)
+            paths = filter(None, (change.add, metadata_dir, "/", str(self.data_dir)))
             probes = {path: await self.probe_folder(path) for path in paths}
             if change.add is not None:
                 await self._reject_duplicate(
@@ -339,8 +341,11 @@ class _PendingChange:
                 f"permanently lost and this is a new one, run `dynamo disk replace {node} "
                 f"{folder}`.",
             )
+        system = "/", str(self._data_dir)
         occupants = {
-            self._probes[path].file_system: "the system" for path in ("/", str(self._data_dir))
+            probe.own_file_system or probe.file_system: "the system" if path in system else path
+            for path, probe in self._probes.items()
+            if path != folder or path in system
         }
         for disk in disk_list.disks:
             if self._member_name(disk) in self._usages and disk.state != "lost":

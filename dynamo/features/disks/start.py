@@ -164,7 +164,7 @@ class _DiskDiscovery:
         if folder == str(self._data_dir):
             return make_disk(disk_list, folder, "", ())
         check_new_folder(folder, self._node, self._probes[folder])
-        system_ids = {self._probes[path].file_system for path in ("/", str(self._data_dir))}
+        system_ids = {self._probes[path].own_file_system for path in ("/", str(self._data_dir))}
         mounted_folders = [
             path
             for path in self._configured_folders

@@ -13,6 +13,7 @@ defines the format of fragments (`dynamo.kernel.model.formats.fragments`).
     forecasts, usage       predicted and measured disk space
     holder, holder_client  the two sides of the request to store a fragment
     fragment_builder       builds this member's fragments from `stripes` and `parity`
+    kept_chunks            finds the fragments whose rows were lost with a separate database
     reader                 reads chunks for `downloads`; `chunk_lookup` locates them
     conversion             the task that frees replicas; `capacity` decides whether it fits
     handover               asks the holders on behalf of the kernel's gate, as does `fragment_check`

@@ -62,6 +62,9 @@ class FragmentBuild:
     uses_reserve: bool = False
     """True if the build may use the disk reserve, because it replaces data on this disk."""
 
+    note: Fragment | None = None
+    """What `KeptChunks` has noted of an earlier row of this parity fragment."""
+
     requested_at: float = 0.0
     stripe_chunks: list[StripeChunk] = attrs.field(factory=list)
     """The finished stripes, without their data."""
@@ -200,6 +203,9 @@ class FragmentBuilder:
                 self._end_build(build)
 
     async def _build_next_stripes(self, build: FragmentBuild) -> None:
+        kept, fragment = self.stripes.kept, build.fragment
+        if kept and fragment.index >= fragment.k and not build.stripe_chunks:
+            build.note = await kept.read_note(build.row)
         stripe_numbers = range(len(build.stripe_chunks), build.fragment.stripes)[
             :CONCURRENT_STRIPES
         ]
@@ -210,7 +216,8 @@ class FragmentBuilder:
     async def _build_stripe(self, build: FragmentBuild, number: int) -> StripeChunk:
         """Compute or fetch the fragment's chunk of one stripe, and write it to disk."""
         view = self.readers.plans.view
-        chunk = await self.stripes.make_chunk(build.reader, build.fragment, number)
+        chunk = build.note and await self.stripes.reuse_parity(build.note, number)
+        chunk = chunk or await self.stripes.make_chunk(build.reader, build.fragment, number)
         if chunk.data:
             build.pinned_digests.append(chunk.digest)
             with view.transfers.hold(len(chunk.data)):
@@ -232,6 +239,8 @@ class FragmentBuilder:
             fragment = replace(
                 fragment, parity=tuple([chunk.digest for chunk in build.stripe_chunks]), sizes=sizes
             )
+            if self.stripes.kept and not build.note:
+                await self.stripes.kept.write_note(build.row, fragment)
         record = fragment.as_record()
 
         def job(txn: Transaction, effects: CommitEffects) -> None:

@@ -12,6 +12,7 @@ from dynamo.features.erasure_coding.forecasts import CodeForecaster
 from dynamo.features.erasure_coding.fragment_builder import FragmentBuilder
 from dynamo.features.erasure_coding.garbage_collection import FragmentCollector
 from dynamo.features.erasure_coding.holder import FragmentHolder
+from dynamo.features.erasure_coding.kept_chunks import KeptChunks
 from dynamo.features.erasure_coding.plans import CodePlanRegistry
 from dynamo.features.erasure_coding.reader import ReaderContext, RecentChunkCache
 from dynamo.features.erasure_coding.rebalance import FragmentRebalance
@@ -51,7 +52,8 @@ class ErasureCodingService:
         self.plans = plans = readers.plans
         clock = readers.clock
         records = kernel.storage.records
-        self.builder = FragmentBuilder(readers, StripeCoder(readers), records, replica.local)
+        kept = None if records.chunks.notes is None else KeptChunks(records, records.chunks.notes)
+        self.builder = FragmentBuilder(readers, StripeCoder(readers, kept), records, replica.local)
         meter = UsageMeter(plans, clock)
         capacity = ConversionSpaceChecker(plans, self.builder, kernel.coordinator.bodies)
         epochs = StoreEpochTracker(kernel.redundancy.locator)
@@ -93,6 +95,12 @@ class ErasureCodingService:
     def _extend_background(self, background: BackgroundTasks, readers: ReaderContext) -> None:
         """Add this feature's tasks, and let those of the kernel handle fragments."""
         background.add(*self.tasks)
+        if (kept := self.builder.stripes.kept) is not None:
+            background.add(kept)
+            # This saves moving the chunks of lost fragments to `unclaimed` and back.
+            background.sweep.awaits_rows = lambda: any(
+                map(self.rebuilding.is_checking, self.plans.list_watched())
+            )
         background.corruption_repair.rebuilders.append(self.rebalance)
         background.bucket_cleanup.isolated.fragments = readers
         background.gate.drained_data.append(self.rebalance)

@@ -13,6 +13,7 @@ from typing import NamedTuple
 import attrs
 
 from dynamo.errors import BadRequest, MissingChunks
+from dynamo.features.erasure_coding.kept_chunks import KeptChunks
 from dynamo.features.erasure_coding.messages import ComputeChunk, ComputedReply, Source
 from dynamo.features.erasure_coding.parity import compute_chunk, make_parity
 from dynamo.features.erasure_coding.reader import FragmentReader, ReaderContext
@@ -52,6 +53,8 @@ class StripeCoder:
     """Computes stripe chunks for local builds and for peers."""
 
     readers: ReaderContext
+    kept: KeptChunks | None = None
+    """Set if this member's chunks can outlive its database."""
 
     async def make_chunk(
         self, reader: FragmentReader, fragment: Fragment, number: int
@@ -79,6 +82,21 @@ class StripeCoder:
             compute_locally = partial(_compute_locally, fragment, may_be_cut, digests, chunks)
             return await self.readers.in_thread(compute_locally)
 
+    async def reuse_parity(self, note: Fragment, number: int) -> StripeChunk | None:
+        """Return a stripe's chunk as it was before its row was lost, if the disk has it."""
+        digest = note.parity[number]
+        if not (data := await self._read_kept(digest, note)):
+            return None
+        sizes = note.sizes[number * note.k : (number + 1) * note.k]
+        return StripeChunk(
+            digest, data, sizes, note.cut if number == len(note.parity) - 1 else None
+        )
+
+    async def _read_kept(self, digest: bytes, fragment: Fragment) -> bytes:
+        assert self.kept is not None
+        with await self._reserve_memory(0, fragment.chunk_bytes):
+            return await self.kept.read_chunk(digest)
+
     async def _request_chunk(
         self, reader: FragmentReader, fragment: Fragment, chunks: tuple[bytes, ...]
     ) -> StripeChunk | None:
@@ -87,6 +105,8 @@ class StripeCoder:
         index = fragment.index
         if len(chunks) <= index < k:
             return StripeChunk()
+        if index < k and self.kept and (data := await self._read_kept(chunks[index], fragment)):
+            return StripeChunk(chunks[index], data)
         if index < k and reader.holders_of(chunks[index]):
             data = await reader.read(chunks[index])
             return StripeChunk(chunks[index], data) if data else None

@@ -14,6 +14,7 @@ from dynamo.common.paths import exists, has_entries, is_dir, list_matching
 from dynamo.config.member_settings import member_directory
 from dynamo.features.multicore.directory_marker import OTHER_PARTS
 from dynamo.kernel.hosts import PROCESSES_MAX
+from dynamo.kernel.storage.directory.store_link import REPLICATED_FILE, read_link, remove_store
 from dynamo.kernel.storage.disk.quarantine import DAMAGED_PREFIX, LOST_FILES, QUARANTINE, UNCLAIMED
 
 HANDED_OVER = "handed_over"
@@ -23,7 +24,7 @@ PRESERVED_PREFIX = "removed"
 """Name prefix of subdirectories that preserve the data of removed members."""
 
 _FOLDERS = ("chunks", "store")
-_PARTS = (*_FOLDERS, "members", "members.new", OTHER_PARTS)
+_PARTS = (*_FOLDERS, "members", "members.new", OTHER_PARTS, REPLICATED_FILE)
 """Everything that a secondary process stores in its directory."""
 
 
@@ -66,7 +67,9 @@ def delete(folder: Path) -> Path | None:
         (preserved_dir / path.parent.name).mkdir(exist_ok=True)
         shutil.move(path, preserved_dir / path.parent.name)
     for path in (folder / part for part in _PARTS):
-        if is_dir(path):
+        if read_link(path) is not None:
+            remove_store(path)
+        elif is_dir(path):
             for child in path.iterdir():
                 # A link, such as `store/spare`, leads to data that may belong to others.
                 is_folder = not child.is_symlink() and is_dir(child)

@@ -44,6 +44,8 @@ PER_HOST_CODES = frozenset(
         "processors_starved",
         "disk_full",
         "disk_fills",
+        "metadata_fills",
+        "metadata_leftover",
         "transfer_paused",
         "task_paused",
         "task_stalled",

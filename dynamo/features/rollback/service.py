@@ -26,6 +26,14 @@ _DEFAULT_ACCESS = RollbackObstacle(
 )
 
 
+_METADATA_DIR = RollbackObstacle(
+    "metadata_dir",
+    "2.0.0",
+    "A node sets `node.metadata_dir`, which 1.0.0 does not know.",
+    "Remove that setting, and restart the node, which moves its databases back.",
+)
+
+
 async def list_obstacles(config: Config, request: ObstaclesRead) -> ObstaclesReply:
     """Return this member's obstacles. Add new ones here.
 
@@ -36,4 +44,6 @@ async def list_obstacles(config: Config, request: ObstaclesRead) -> ObstaclesRep
         obstacles.append(_LOCAL_ACCESS)
     elif config.access is None and not config.is_exposed:
         obstacles.append(_DEFAULT_ACCESS)
+    if config.node.metadata_dir is not None:
+        obstacles.append(_METADATA_DIR)
     return ObstaclesReply(obstacles)

@@ -114,10 +114,11 @@ class SpaceUsageMeter:
     def _make_report(self, space: DiskSpace) -> _Report:
         counters = self._records.bucket_sizes()
         disk = self._kernel.storage.disk
+        store_bytes = 0 if space.metadata_size else disk.engine.bytes_used()
         aside_bytes = set_aside.read_totals(disk.engine.view()).size
         own_bytes = counted_bytes = aside_bytes + sum(map(_estimate_bytes, counters.values()))
         if disk.chunks.next_count() is not None:
-            own_bytes = disk.engine.bytes_used() + disk.chunks.bytes_used()
+            own_bytes = store_bytes + disk.chunks.bytes_used()
         holders = [
             *self._list_live_buckets(counters),
             *self._list_deleted_buckets(counters),
@@ -127,7 +128,7 @@ class SpaceUsageMeter:
         scale = min(own_bytes / max(counted_bytes, 1), 1)
         holders = [attrs.evolve(holder, size=round(holder.size * scale)) for holder in holders]
         if (measured_bytes := self._health.own_bytes) is None:
-            measured_bytes = counted_bytes + disk.engine.bytes_used()
+            measured_bytes = counted_bytes + store_bytes
         return _Report(space, measured_bytes, disk.engine.count("refs"), holders)
 
     def _list_live_buckets(self, counters: dict[bytes, BucketSize]) -> Iterator[SpaceHolder]:

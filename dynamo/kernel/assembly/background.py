@@ -232,11 +232,23 @@ class BackgroundTasks:
         interval = settings.repair.scrub_interval
         self.corruption_repair = repair_task
         self.sweep = OrphanChunkSweeper(records, repair_task)
+        if records.chunks.notes is not None:
+            records.keeps_chunks = self._must_keep_chunks
         schedule = ScrubSchedule(clock, env.wall_clock, interval, rate)
         self.scrub = Scrubber(records, repair_task, clock, env.metrics, schedule)
         node_state = self._storage.node_state
         locator = ShardLocator(view, repair_task, self._cluster.identity.boot, node_state)
         self.inventory = Inventory(locator, node_state, self.sweep)
+
+    def _must_keep_chunks(self) -> bool:
+        """Return True if chunks must outlast their records, which are on another disk.
+
+        A store that is lost or outdated does not count all references, and a snapshot of the store
+        precedes that of the chunks. Only a full disk cannot wait for its audit.
+        """
+        disk = self._storage.disk
+        is_full = disk.health.is_full and not disk.health.is_metadata_full
+        return (disk.chunks.needs_audit and not is_full) or self.snapshot_hold.is_active()
 
     def _make_state_sources(self) -> StateCopyTracker:
         return StateCopyTracker(self._cluster.view, self._moved_state)

@@ -125,7 +125,7 @@ class FoundingGuard:
         sentences = [_describe_silence(seeds)] if seeds else []
         config = self._identity.config
         if file := config.earlier_store:
-            data_dir = config.node.data_dir
+            data_dir = config.node.metadata_dir or config.node.data_dir
             sentences.append(_AWAITS_STORE.format(name=name, data_dir=data_dir, file=file))
         elif self._is_join_only:
             sentences.append(_AWAITS_CLUSTER.format(name=name))

@@ -4,6 +4,7 @@
 orphans that it finds, by the rule in `dynamo.kernel.storage.records.unused_chunks`.
 """
 
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import inf
@@ -99,6 +100,9 @@ class OrphanChunkSweeper(Task):
     suspects: set[int] = attrs.field(factory=set)
     """The directories that probably have orphans. They are visited without a pause."""
 
+    awaits_rows: Callable[[], bool] = lambda: False
+    """Returns True while a feature recovers rows that reference chunks, which delays an audit."""
+
     _remaining_folders: list[int] = attrs.field(factory=list)
     """The remaining directories of this pass."""
 
@@ -128,15 +132,21 @@ class OrphanChunkSweeper(Task):
         records = self.records
         if await records.reference_jobs.release_leftover_list():
             return True
+        if not records.keeps_chunks():
+            self.suspects |= records.kept_folders
+            records.kept_folders.clear()
         if self._are_counts_exact is None and (self._needs_recount or self._orphans):
             await self._continue_recount()
         elif records.pins.evicted:  # The chunks of a running upload would look like orphans.
             self.suspects.update(range(256))
             return False
         elif records.chunks.needs_audit and not self._is_audit:
-            if not self.repair.view.joined or records.engine.view().get("meta", REFILL):
+            is_recovering = records.engine.view().get("meta", REFILL) or self.awaits_rows()
+            if not self.repair.view.joined or is_recovering:
                 return False
             self._begin_pass()
+        elif not self._is_audit and records.keeps_chunks():
+            return False
         elif self._orphans:
             await self._remove_orphans()
         elif self._missing_chunks:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.api.model import DiskSpace
 from dynamo.errors import MissingChunks, StorageFull
 from dynamo.kernel.model.record import Record, RecordId
 from dynamo.kernel.model.size_limits import estimate_record_size
@@ -125,6 +126,15 @@ class HeadroomGuard:
     def _has_room(self, record_id: RecordId, demand: _Demand) -> bool:
         if (space := self._health.measure_space()) is None:
             return True
+        if not space.metadata_size:
+            return self._fits(record_id, demand, space)
+        store_space = DiskSpace(space.metadata_size, space.metadata_free)
+        if not demand.chunk_count:
+            return self._fits(record_id, demand, store_space)
+        has_room_for_row = self._fits(record_id, _Demand(0, 0), store_space)
+        return has_room_for_row and self._fits(record_id, demand, space)
+
+    def _fits(self, record_id: RecordId, demand: _Demand, space: DiskSpace) -> bool:
         free_bytes = max(space.free - RESERVE_BYTES, 0)
         capacity = min(self._records.totals()[1], space.size - space.free) + free_bytes
         reusable_bytes = 0 if demand.chunk_count else self._health.free_page_bytes

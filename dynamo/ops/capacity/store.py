@@ -47,6 +47,11 @@ def usable_bytes(space: DiskSpace) -> int:
     return min(free_bytes, space.inodes_free * min(bytes_per_inode, CHUNK_BYTES))
 
 
+def usable_metadata_bytes(space: DiskSpace) -> int:
+    """Return the free bytes available for new records, excluding the reserve for deletes."""
+    return max(space.store_free - RESERVE_BYTES, 0)
+
+
 @attrs.define(eq=False, repr=False)
 class UsageHistoryStore:
     """One node's usage history. `wall_clock` returns Unix time."""

@@ -15,7 +15,7 @@ from dynamo.kernel.storage.state.node_state import NodeState
 from dynamo.log import make_logger
 from dynamo.ops.capacity.quotas import rank_by_quota
 from dynamo.ops.capacity.rules import DAY_S, MemberDiskUsage, combine_capacity
-from dynamo.ops.capacity.store import UsageHistoryStore, usable_bytes
+from dynamo.ops.capacity.store import UsageHistoryStore, usable_bytes, usable_metadata_bytes
 from dynamo.ops.erasure_coding_forecasts import ErasureCodingForecaster
 from dynamo.runtime.checks import CheckRunner
 from dynamo.text.timestamps import timestamp
@@ -197,6 +197,9 @@ class CapacityMonitor:
         if space is not None:
             yield Gauge("disk_size_bytes", {(): space.size})
             yield Gauge("disk_free_bytes", {(): usable_bytes(space)})
+            if space.metadata_size:
+                yield Gauge("metadata_size_bytes", {(): space.metadata_size})
+                yield Gauge("metadata_free_bytes", {(): usable_metadata_bytes(space)})
             if space.inodes:
                 yield Gauge("disk_inodes", {(): space.inodes})
                 yield Gauge("disk_free_inodes", {(): space.inodes_free})

@@ -84,7 +84,15 @@ def _merge_disks(spaces: Sequence[DiskSpace]) -> DiskSpace | None:
     growth_rates = _drop_none(disk.bytes_per_day for disk in disks)
     size = sum(disk.size for disk in disks)
     free = sum(disk.free for disk in disks)
-    return DiskSpace(size, free, "", sum(growth_rates) if growth_rates else None)
+    metadata = min(disks, key=lambda disk: (not disk.metadata_size, disk.metadata_free))
+    return DiskSpace(
+        size,
+        free,
+        "",
+        sum(growth_rates) if growth_rates else None,
+        metadata_size=metadata.metadata_size,
+        metadata_free=metadata.metadata_free,
+    )
 
 
 def _merge_traffic(reports: Sequence[TrafficReport]) -> TrafficReport | None:

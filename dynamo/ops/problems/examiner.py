@@ -26,7 +26,7 @@ from dynamo.log import last_write_error
 from dynamo.ops.capacity.fit import describe_shortage
 from dynamo.ops.capacity.plans import preview_removal
 from dynamo.ops.capacity.rules import DAY_S, seconds_until_full
-from dynamo.ops.capacity.store import UsageHistoryStore, usable_bytes
+from dynamo.ops.capacity.store import UsageHistoryStore, usable_bytes, usable_metadata_bytes
 from dynamo.ops.change_progress import change_progress
 from dynamo.ops.cluster.roster import (
     list_expired_hosts,
@@ -42,6 +42,7 @@ from dynamo.ops.problems.rules.snapshot import (
     CertificateUse,
     DiskState,
     HealthSnapshot,
+    MetadataDiskState,
     PeerSnapshot,
     SpaceUsage,
 )
@@ -223,6 +224,10 @@ class HealthSnapshotter:
         free_bytes = usable_bytes(space) if space else 0
         listed_indexes = {disk.index for disk in self._kernel.env.disks.entries}
         is_listed = bool(listed_indexes)
+        metadata = self._metadata_state()
+        is_full = health.is_full and not (
+            metadata and metadata.is_full and free_bytes >= CHUNK_BYTES
+        )
         return DiskState(
             path=str(node.data_dir),
             is_listed=is_listed,
@@ -231,7 +236,8 @@ class HealthSnapshotter:
             is_read_only=health.is_read_only,
             error_numbers=health.error_numbers,
             silent_s=self.speed.disk_check.silence_s(),
-            full=health.is_full,
+            full=is_full,
+            metadata=metadata,
             reserve=RESERVE_BYTES,
             full_in_s=seconds_until_full(free_bytes, growth.bytes_per_day) if growth else None,
             growth_history_s=growth.period_s if growth else 0.0,
@@ -240,7 +246,7 @@ class HealthSnapshotter:
             inodes=space.inodes if space else 0,
             inodes_free=space.inodes_free if space else 0,
             lacks_inodes=space is not None and free_bytes < space.free - RESERVE_BYTES,
-            is_over_quota=health.is_full and health.was_full and free_bytes > RESERVE_BYTES,
+            is_over_quota=is_full and health.was_full and free_bytes > RESERVE_BYTES,
             is_reserve_low=space is not None and space.free < RESERVE_BYTES // 2,
             stored=self._records.totals()[1] * (1 if is_listed else node.processes) if space else 0,
             restored=health.recent_restores,
@@ -249,10 +255,25 @@ class HealthSnapshotter:
             limit=health.limit_reason,
         )
 
+    def _metadata_state(self) -> MetadataDiskState | None:
+        health = self._disk.health
+        if health.space is None or not health.space.metadata_size:
+            return None
+        free_bytes = usable_metadata_bytes(health.space)
+        return MetadataDiskState(
+            path=health.metadata_dir,
+            size=max(health.space.metadata_size - RESERVE_BYTES, 0),
+            free=free_bytes,
+            stored=self._disk.engine.bytes_used() * self._config.node.processes,
+            is_full=health.is_metadata_full,
+        )
+
     def has_full_peer(self) -> bool:
         """Return True if another member's disk had no room for a chunk at its last handshake."""
         spaces = filter(None, (info.disk for info in self._view.peers.hello_responses()))
-        return any(usable_bytes(space) < CHUNK_BYTES for space in spaces)
+        return any(
+            min(usable_bytes(space), usable_metadata_bytes(space)) < CHUNK_BYTES for space in spaces
+        )
 
     def _listed_disks(self) -> dict[str, HostDisk]:
         peers = self._view.peers.by_name.items()

@@ -12,6 +12,7 @@ OWN_PROBLEMS = frozenset(
         "disk_hangs",
         "disk_full",
         "disk_fills",
+        "metadata_fills",
         "folders_missing",
         "files_lost",
         "copies_damaged",
@@ -48,7 +49,7 @@ def problem_started_notice(problem: Problem, local_name: str) -> Notice:
         level = "error" if problem.severity == "bad" else "warn"
     code = problem.code
     message = f"{problem.says} {problem.means}"
-    if code in ("disk_full", "disk_fills"):
+    if code in ("disk_full", "disk_fills", "metadata_fills"):
         message += " `dynamo doctor` says how to free space."
     is_own = code in OWN_PROBLEMS
     is_quiet = code in LOGGED_ONLY

@@ -9,6 +9,7 @@ from dynamo.config import Config, build
 from dynamo.features.disks import folders
 from dynamo.features.disks.rules.changes import RESERVED_BYTES
 from dynamo.features.disks.start import StartupDisks, prepare_startup_disks
+from dynamo.kernel.storage.disk import mount_points
 
 GB = 10**9
 
@@ -60,5 +61,5 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     monkeypatch.setattr(
         folders, "probe_in_thread", lambda path, tell, **_: tell(folders.probe_folder(path))
     )
-    monkeypatch.setattr(folders, "FSTAB", str(tmp_path / "fstab"))
+    monkeypatch.setattr(mount_points, "FSTAB", str(tmp_path / "fstab"))
     return made

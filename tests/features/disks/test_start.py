@@ -17,6 +17,7 @@ from dynamo.features.disks.rules.disk_list import (
     update_paths_from_labels,
 )
 from dynamo.features.disks.start import StartupDisks, prepare_startup_disks
+from dynamo.kernel.storage.disk import mount_points
 from tests.features.disks.conftest import GB, Machine
 
 
@@ -53,7 +54,7 @@ def test_the_first_start_labels_nothing_if_a_directory_is_wrong(
     if wrong == "is not empty":
         (folder / "photos").touch()
     if wrong == "not mounted":
-        Path(folders.FSTAB).write_text(f"# disks\nUUID=1 {folder} ext4 nofail 0 2\n")
+        Path(mount_points.FSTAB).write_text(f"# disks\nUUID=1 {folder} ext4 nofail 0 2\n")
     with pytest.raises(ConfigError, match=wrong):
         machine.start("a", "b")
     assert os.listdir(good) == []

@@ -26,10 +26,10 @@ groups:
           summary: "Some {{ $labels.operation }} requests fail in {{ $value }} buckets."
           description: "`dynamo doctor` names the buckets and the quickest relief."
       - alert: DynamoNeedsAttention
-        # The problems disk_fills and rebuild_done have alerts of their own.
+        # The excluded problems have alerts of their own.
         expr: >-
           max by (cluster, code) (
-            dynamo_problems{severity="warn",code!="disk_fills",code!="rebuild_done"}) > 0
+            dynamo_problems{severity="warn",code!="disk_fills",code!="metadata_fills",code!="rebuild_done"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -107,6 +107,20 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} left."
           description: A full node stores no new files. `dynamo doctor` says how to free space.
+      - alert: DynamoMetadataDiskFills
+        expr: dynamo_problems{code="metadata_fills"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The metadata disk of {{ $labels.instance }} is low on space."
+          description: Run `dynamo doctor`, which says how to free space there.
+      - alert: DynamoMetadataDiskAlmostFull
+        expr: dynamo_metadata_free_bytes / dynamo_metadata_size_bytes < 0.05
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The metadata disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} left."
+          description: Once it is full, the node stores no new files on any disk. Run `dynamo doctor`.
       - alert: DynamoBucketNearQuota
         # While nodes are down or join, sizes are estimates. The median and the delay smooth them.
         # The clamps make a quota of 0 count as full.

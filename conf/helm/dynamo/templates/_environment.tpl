@@ -102,6 +102,10 @@ env:
   - name: DYNAMO_NODE_DISKS
     value: /{{ join ",/" $volumes }}
   {{- end }}
+  {{- if (.Values.storage.metadata).size }}
+  - name: DYNAMO_NODE_METADATA_DIR
+    value: /metadata
+  {{- end }}
   {{- with .Values.rebuildAfter }}
   - name: DYNAMO_REPAIR_REBUILD_AFTER
     value: {{ include "dynamo.string" . }}

@@ -81,6 +81,9 @@ spec:
             {{- range $dataVolumes }}
             - {name: {{ . }}, mountPath: /{{ . }}}
             {{- end }}
+            {{- if (.Values.storage.metadata).size }}
+            - {name: metadata, mountPath: /metadata}
+            {{- end }}
             {{- range $storage.mounts }}
             - {{ toJson . }}
             {{- end }}
@@ -95,4 +98,14 @@ spec:
         {{- end }}
         resources:
           requests: {storage: {{ quote $.Values.storage.size }}}
+    {{- end }}
+    {{- if (.Values.storage.metadata).size }}
+    - metadata: {name: metadata}
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.metadata.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ quote .Values.storage.metadata.size }}}
     {{- end }}

@@ -92,7 +92,10 @@ class DiskProbeResult:
     """True if systemd has allocated the node's user, to whom no directory can be given for good."""
 
     file_system: str = ""
-    """Identifies the file system (`DiskSpace.id`)."""
+    """Identifies the file system of the chunks (`DiskSpace.id`), to which the sizes apply."""
+
+    own_file_system: str = ""
+    """That of the directory itself, which differs if a disk is mounted at `chunks`."""
 
     size: int = 0
     free: int = 0

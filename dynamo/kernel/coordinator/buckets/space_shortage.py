@@ -5,12 +5,14 @@ A purge destroys a bucket on all members, so the shortage must last, and the pur
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
 import attrs
 from twisted.internet.interfaces import IReactorTime
 
+from dynamo.api.model import DiskSpace
 from dynamo.kernel.coordinator.bodies.uploads import CHUNK_BYTES
 from dynamo.kernel.model.bucket import RetainedBucket
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
@@ -55,9 +57,9 @@ class SpaceShortageDetector:
     async def select_buckets_to_purge(self) -> list[RetainedBucket]:
         """Return the retained buckets to purge now. Call this every few seconds."""
         retained_buckets = dict(self.records.buckets.retained)
-        usable_bytes, threshold = self._measure_space()
+        usable_bytes, threshold, is_metadata = self._measure_space()
         # A compaction takes space only for a time, and then frees more.
-        if usable_bytes >= threshold or self.health.compaction:
+        if usable_bytes >= threshold or self.health.compaction or self.records.keeps_chunks():
             self.reset()
             return []
         if self._short_since is None:
@@ -68,11 +70,15 @@ class SpaceShortageDetector:
         oldest_first = sorted(
             retained_buckets, key=lambda bucket_id: retained_buckets[bucket_id].stamp
         )
-        gains = await self.records.preloader.call(
-            lambda: _estimate_freed_bytes(self.records, oldest_first, is_full=usable_bytes <= 0)
+        is_shared = not (self.health.space and self.health.space.metadata_size)
+        estimate = partial(
+            _estimate_freed_bytes,
+            counts_chunks=not is_metadata,
+            counts_inline=usable_bytes <= 0 and (is_metadata or is_shared),
         )
+        gains = await self.records.preloader.call(partial(estimate, self.records, oldest_first))
         # An unfinished upload may turn out too large, and then frees at most this much.
-        upload_bytes = CHUNK_BYTES * self.records.pins.count_upload_chunks()
+        upload_bytes = 0 if is_metadata else CHUNK_BYTES * self.records.pins.count_upload_chunks()
         for target_bytes in (threshold, CRITICAL_SHARE * threshold):
             if usable_bytes + upload_bytes < target_bytes and (
                 victims := select_victims(gains, target_bytes - usable_bytes)
@@ -80,13 +86,19 @@ class SpaceShortageDetector:
                 return [retained_buckets[bucket_id] for bucket_id in victims]
         return []
 
-    def _measure_space(self) -> tuple[float, float]:
-        """Return the usable bytes, which are negative within the reserve, and their threshold."""
+    def _measure_space(self) -> tuple[float, float, bool]:
+        """Return the usable bytes, which are negative within the reserve, and their threshold.
+
+        They are those of a full disk that has only the store, if the third value is True.
+        """
         space = self.health.space
+        is_metadata = self.health.is_metadata_full
+        if space is not None and is_metadata:
+            space = DiskSpace(space.metadata_size, space.metadata_free)
         threshold = LOW_BYTES if space is None else min(space.size * LOW_SHARE, LOW_BYTES)
         usable_bytes = threshold if space is None else space.free - RESERVE_BYTES
         # A quota or a lack of inodes rejects writes despite free bytes.
-        return min(usable_bytes, 0) if self.health.is_full else usable_bytes, threshold
+        return min(usable_bytes, 0) if self.health.is_full else usable_bytes, threshold, is_metadata
 
 
 def select_victims(gains: Mapping[bytes, float], missing_bytes: float) -> list[bytes]:
@@ -107,11 +119,11 @@ def select_victims(gains: Mapping[bytes, float], missing_bytes: float) -> list[b
 
 
 def _estimate_freed_bytes(
-    records: RecordStore, bucket_ids: Sequence[bytes], *, is_full: bool
+    records: RecordStore, bucket_ids: Sequence[bytes], *, counts_chunks: bool, counts_inline: bool
 ) -> dict[bytes, float]:
     """Estimate the bytes that purging each bucket frees here.
 
-    Chunks that other buckets share do not count. Inline bodies count only if the disk `is_full`,
+    Chunks that other buckets share do not count. Inline bodies should count only on a full disk,
     because the store reuses their pages, while its compaction may not fit.
     """
     view = records.engine.view()
@@ -133,7 +145,8 @@ def _estimate_freed_bytes(
             records.chunks.measure(digest).stored * n for digest, n in measured_chunks
         )
         mean_size = stored_bytes / sum(n for _, n in measured_chunks) if measured_chunks else 0
-        return mean_size * sum(n for _, n in freed_chunks) + (sample.inline_bytes if is_full else 0)
+        chunk_bytes = mean_size * sum(n for _, n in freed_chunks) if counts_chunks else 0
+        return chunk_bytes + (sample.inline_bytes if counts_inline else 0)
 
     return {bucket_id: estimate_gain(sample) for bucket_id, sample in samples.items()}
 

@@ -10,6 +10,7 @@ from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
+from shlex import quote
 
 import attrs
 
@@ -24,6 +25,8 @@ from dynamo.kernel.storage.directory.identity import (
     describe_departure,
     describe_replacement,
 )
+from dynamo.kernel.storage.directory.store_link import STORE, has_database, read_link
+from dynamo.kernel.storage.directory.store_location import StoreLocation
 from dynamo.kernel.storage.disk.disk import PREALLOCATED_BYTES, LocalDisk
 from dynamo.kernel.storage.disk.engine import Transaction
 from dynamo.kernel.storage.disk.files import (
@@ -45,12 +48,17 @@ from dynamo.kernel.storage.disk.lmdb_locations import find_unreachable_target
 from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, LOCK_FILE
 from dynamo.kernel.storage.disk.quarantine import QUARANTINE, UNCLAIMED
 from dynamo.kernel.storage.disk.reserve import SpaceReserve
-from dynamo.kernel.storage.disk.transaction import frees_space
+from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
 from dynamo.kernel.storage.facts import read_fact, write_fact
 from dynamo.kernel.storage.row_codec import LAYOUT, MEMBER_LIST
 from dynamo.kernel.storage.salvage.inspection import InspectionResult, inspect_data_file
 from dynamo.kernel.storage.salvage.recheck import recheck_lost_records
-from dynamo.kernel.storage.salvage.replacement import RebuildInputs, replace_store
+from dynamo.kernel.storage.salvage.replacement import (
+    RebuildInputs,
+    create_store,
+    replace_store,
+    write_rollback,
+)
 from dynamo.kernel.storage.state.layout_store import LAYOUT_ROW, OUT_ROW
 from dynamo.kernel.storage.state.node_state import ACTOR, CLUSTER, IDENTITY, MEMBERS_KEY
 from dynamo.kernel.storage.state.standing_store import SUCCESSOR_ROW
@@ -88,14 +96,16 @@ def open_directory(
     *,
     has_only_replicas: bool = False,
     neighbor_dirs: Sequence[Path] = (),
+    list_host_dirs: Callable[[], Sequence[Path]] = tuple,
 ) -> LocalDisk:
     """Open the node's storage. Raise `DynamoError` or `OSError` if the node must not start.
 
     If corruption is found later, `on_damage(reason)` is called from any thread, and the next start
     repairs the store. `has_only_replicas` means that the directory is known to have held the only
-    replicas of some files. `neighbor_dirs` is passed to `LocalDisk`.
+    replicas of some files. `neighbor_dirs` is passed to `LocalDisk`. `list_host_dirs` returns the
+    directories whose databases are lost together with this one.
     """
-    opener = _DirectoryOpener(config, Random(os.urandom(32)), has_only_replicas)
+    opener = _DirectoryOpener(config, Random(os.urandom(32)), has_only_replicas, list_host_dirs)
     opener.prepare()
 
     def handle_damage(reason: str) -> None:
@@ -111,13 +121,19 @@ def open_directory(
     return disk
 
 
-def check_directory(config: Settings, *, has_only_replicas: bool = False) -> None:
+def check_directory(
+    config: Settings,
+    *,
+    has_only_replicas: bool = False,
+    list_host_dirs: Callable[[], Sequence[Path]] = tuple,
+) -> None:
     """Raise as `open_directory` and the kernel would for this store, but change nothing."""
-    opener = _DirectoryOpener(config, Random(0), has_only_replicas)
+    opener = _DirectoryOpener(config, Random(0), has_only_replicas, list_host_dirs)
     if not opener.check_store_exists():
         return
     check_unlocked(str(opener.store_dir))
     opener.check_store()
+    opener.location.check_destination()
     # The supervisor clears the directory of any other process that has left.
     if OUT_ROW in opener.inspection.meta and not config.node.process:
         raise DynamoError(describe_departure(config))
@@ -146,15 +162,32 @@ class _DirectoryOpener:
     config: Settings
     rng: Random
     has_only_replicas: bool
+    list_host_dirs: Callable[[], Sequence[Path]]
     label: ChunkDirectoryLabel | None = None
     inspection: InspectionResult = attrs.field(factory=InspectionResult)
 
     is_same_state: bool = False
     """True if the store last used these chunks, and has not been rolled back since."""
 
+    is_replaced: bool = False
+    """True if the disk of a linked store is known to be a new one, and peers have all files."""
+
+    @property
+    def location(self) -> StoreLocation:
+        return StoreLocation(self.config.node)
+
     @property
     def store_dir(self) -> Path:
-        return self.config.node.data_dir / "store"
+        return self.location.find()
+
+    @property
+    def is_outdated(self) -> bool:
+        """True if a later state of an intact store has used the chunks."""
+        commit = self.label.commit if self.label else 0
+        return (
+            not (self.inspection.damage or self.inspection.is_foreign)
+            and commit > self.inspection.commit
+        )
 
     @property
     def chunks_dir(self) -> Path:
@@ -165,9 +198,11 @@ class _DirectoryOpener:
         reason."""
         make_private_directory(str(self.config.node.data_dir))
         if not self.check_store_exists():
-            if self.label is None:
-                return
+            self.location.create(self.rng)
             self.store_dir.mkdir(exist_ok=True)
+            if self.label is None:
+                self.location.settle(self.rng)
+                return
         with closing(DirectoryLock(str(self.store_dir))):
             suspect_marker = self.store_dir / SUSPECT_MARKER
             self.check_store(damage, is_suspect=exists(suspect_marker))
@@ -176,15 +211,22 @@ class _DirectoryOpener:
             if exists(suspect_marker) and not self.inspection.damage:
                 log.info("This node has read its whole store, and found no damage.")
             suspect_marker.unlink(missing_ok=True)
+            self.location.check_destination()
+            self.location.settle(self.rng)
 
     def check_store_exists(self) -> bool:
         """Return whether a store exists. Raise `DynamoError` if one is missing."""
         self.label = read_label(self.config.node.data_dir)
-        if not (
-            has_store := any(lexists(self.store_dir / name) for name in (DATA_FILE, LOCK_FILE))
-        ):
+        if has_database(self.store_dir):
+            return True
+        if read_link(self.location.link) is not None:
+            self._check_linked_store_is_lost()
+        elif lexists(self.store_dir / LOCK_FILE):
+            return True
+        else:
             self._check_store_is_new()
-        return has_store
+        self.location.check_destination()
+        return False
 
     def check_store(self, damage: str = "", *, is_suspect: bool = False) -> None:
         if target := find_unreachable_target(self.store_dir / DATA_FILE):
@@ -214,11 +256,15 @@ class _DirectoryOpener:
             label.store if label else self._random_id()
         )
         run_id = self._random_id()
+        # Peers that have restarted since may not notice that a restored SSD lacks writes.
+        must_recover = self._is_linked() and self.is_outdated and not self._is_only_host()
 
         @frees_space
         def job(txn: Transaction) -> None:
             write_fact(txn, STORE_ID_KEY, store_id.encode())
             write_fact(txn, RUN_ID_KEY, run_id.encode())
+            if must_recover:
+                write_rollback(txn, random_epoch(self.rng))
 
         def current_label() -> tuple[ChunkDirectoryLabel, bytes]:
             members = None
@@ -229,7 +275,10 @@ class _DirectoryOpener:
                 name, store_id, run_id if is_verified else "", engine.last_commit
             ), members or b""
 
-        is_run_stored = engine.commit([job]) == [None]
+        outcomes = engine.commit([job])
+        if must_recover:
+            sole_outcome(outcomes)  # The new label would hide that the store is outdated.
+        is_run_stored = outcomes == [None]
         recheck_job = frees_space(partial(recheck_lost_records, self.store_dir))
         is_unchanged = engine.commit([recheck_job]) == [0]
         is_complete = (
@@ -241,8 +290,31 @@ class _DirectoryOpener:
         with suppress(OSError):
             (self.config.node.data_dir / ACCEPT_LOSS_MARKER).unlink()
 
+    def _is_linked(self) -> bool:
+        return self.config.node.metadata_dir is not None or self.store_dir.name != STORE
+
+    def _check_linked_store_is_lost(self) -> None:
+        if not self._has_had_store() and exists(self.store_dir) and not lexists(self.chunks_dir):
+            return  # The first start was interrupted.
+        advice = self.location.explain_absence()
+        self.is_replaced = not (advice or self.has_only_replicas or self.label is None)
+        if not self.is_replaced:
+            self._refuse_start(
+                f"The database of {self.config.node.data_dir} is not in {self.store_dir}. "
+                f"{advice or 'Mount all disks of this node'}.",
+                "that database is lost",
+                self.list_host_dirs,
+            )
+
     def _check_store_is_new(self) -> None:
-        if self._has_had_store():
+        if unlinked_store := self.location.find_unlinked_store():
+            command = f"ln -s {quote(str(unlinked_store))} {quote(str(self.store_dir))}"
+            self._refuse_start(
+                f"{self.config.node.data_dir} has no store, but {unlinked_store} is its database. "
+                f"If its disk is not mounted, mount it. If only the link is gone, run `{command}`.",
+                "that directory is lost",
+            )
+        elif self._has_had_store():
             self._refuse_start(
                 f"{self.store_dir} has no store, but {self.chunks_dir} belongs to one. If the "
                 "store is on a separate disk, mount it. If it was moved, move it back.",
@@ -299,6 +371,13 @@ class _DirectoryOpener:
         if not (inspection.damage or inspection.meta) and self._has_chunks():
             self._check_store_is_new()
         self._check_chunks_are_present(store_id)
+        if self._is_linked() and self.is_outdated and not self.location.is_replicated:
+            self._refuse_start(
+                f"The database in {self.store_dir} is older than {self.chunks_dir}, and no other "
+                "node may have the newer files. Mount the disk with the current database.",
+                "the current one is lost",
+                self.list_host_dirs,
+            )
 
     def _check_chunks_are_present(self, store_id: str) -> None:
         """Refuse to start without the chunks, or warn if other members may restore them."""
@@ -323,13 +402,17 @@ class _DirectoryOpener:
                 folder=self.chunks_dir,
             )
 
-    def _refuse_start(self, reason: str, loss: str) -> None:
+    def _refuse_start(
+        self, reason: str, loss: str, list_affected: Callable[[], Sequence[Path]] = tuple
+    ) -> None:
         """Raise `DynamoError`, unless the operator has accepted the loss."""
-        consent_marker = self.config.node.data_dir / ACCEPT_LOSS_MARKER
-        if not exists(consent_marker):
+        data_dir = self.config.node.data_dir
+        if not exists(data_dir / ACCEPT_LOSS_MARKER):
+            folders = dict.fromkeys((data_dir, *list_affected()))
+            markers = " ".join(quote(str(folder / ACCEPT_LOSS_MARKER)) for folder in folders)
             raise DynamoError(
                 f"{reason} Nothing was changed. Only if {loss} permanently, run "
-                f"`touch {consent_marker}` and start again. The node then deletes nothing, and "
+                f"`touch {markers}` and start again. The node then deletes nothing, and "
                 "recovers missing data from other members, if there are any."
             )
 
@@ -341,7 +424,7 @@ class _DirectoryOpener:
             if inspection.missing_bytes:
                 log.warn("{file} was too short, but only lacked unused pages.", file=data_file)
                 os.truncate(data_file, data_file.stat().st_size + inspection.missing_bytes)
-            if label is not None and label.commit > inspection.commit:
+            if self.is_outdated:
                 log.warn(
                     "{file} is older than the chunks beside it, as after a restore from a copy. "
                     "Unreferenced chunks are retained. If a newer store exists, stop this "
@@ -357,12 +440,10 @@ class _DirectoryOpener:
         if is_empty and not self._has_had_store():
             log.warn("{file} is empty. This node starts with a new store.", file=data_file)
             return  # Most likely the very first start was interrupted.
-        log.error(
-            "{file} is damaged: {why}. This node rebuilds it from what can be read, which may take "
-            "some minutes.",
-            file=data_file,
-            why=inspection.damage,
-        )
+        self._rebuild(data_file)
+
+    def _rebuild(self, data_file: Path) -> None:
+        inspection = self.inspection
         inputs = RebuildInputs(
             damage=inspection.damage,
             is_alone=self._is_only_host(),
@@ -372,6 +453,21 @@ class _DirectoryOpener:
             if self._read_member_names()
             else {},
         )
+        if self.is_replaced:
+            log.warn(
+                "{file} is gone. This node recovers its records from the other nodes, and keeps "
+                "the chunks that it has.",
+                file=data_file,
+            )
+            create_store(self.store_dir, inputs)
+            self.is_replaced = False
+            return
+        log.error(
+            "{file} is damaged: {why}. This node rebuilds it from what can be read, which may take "
+            "some minutes.",
+            file=data_file,
+            why=inspection.damage,
+        )
         report, is_loss = replace_store(self.store_dir, inputs)
         (log.error if is_loss else log.warn)("{told}", told=report)
 
@@ -380,6 +476,8 @@ class _DirectoryOpener:
 
         Other processes on this host do not count, since they hold no replicas of these files.
         """
+        if self.is_replaced:
+            return False
         config = self.config
         local_hosts = [self.config.node.host]
         if layout := self.inspection.read_fact(LAYOUT_ROW):

@@ -24,7 +24,7 @@ import attrs
 from blake3 import blake3
 from twisted.internet.defer import Deferred, succeed
 
-from dynamo.common.paths import has_entries
+from dynamo.common.paths import exists, has_entries
 from dynamo.errors import Corrupt, MissingChunks, StorageFault, StorageFull
 from dynamo.kernel.storage.disk import chunk_files
 from dynamo.kernel.storage.disk.bulk_sync import BulkFileSyncer
@@ -34,6 +34,7 @@ from dynamo.kernel.storage.disk.chunk_directories import (
     file_size,
 )
 from dynamo.kernel.storage.disk.chunk_files import parse_digest
+from dynamo.kernel.storage.disk.chunk_notes import ChunkNotes
 from dynamo.kernel.storage.disk.files import (
     BAD_SECTOR_ERRNOS,
     WriteFault,
@@ -94,6 +95,9 @@ class Chunks(Protocol):
     before_compressing: Callable[[], Deferred[None]] | None
     """Enables compression if set. It is awaited before the first chunk is compressed."""
 
+    notes: ChunkNotes | None
+    """Set if the database is on another disk, so that the chunks may outlive it."""
+
     def write(
         self,
         digest: bytes,
@@ -148,6 +152,12 @@ class Chunks(Protocol):
 
     def set_aside(self, digest: bytes) -> None:
         """Move the chunk to `unclaimed/`, if it exists, even in quarantine."""
+
+    def reclaim(self, digest: bytes) -> Deferred[bool]:
+        """Move the chunk back from `unclaimed/` if it is there. Return True if it exists."""
+
+    def has_any(self, digests: Sequence[bytes]) -> Deferred[bool]:
+        """Return True if one of the chunks exists, even in `unclaimed/`."""
 
     def count(self, first_byte: int) -> Deferred[None]:
         """Recompute the share of the chunk directory `first_byte` (0 to 255) in `bytes_used`."""
@@ -232,6 +242,7 @@ class FileChunks:
         self.is_complete: Callable[[], bool] = lambda: False
         self.was_complete = self._directories.take_complete_marker()
         self.before_compressing: Callable[[], Deferred[None]] | None = None
+        self.notes: ChunkNotes | None = None
         self._is_compressing = False
         self._temp_numbers = count()
         self._write_locks = [threading.Lock() for _ in DIRECTORY_NAMES]
@@ -357,6 +368,28 @@ class FileChunks:
 
     def set_aside(self, digest: bytes) -> None:
         self._remove(digest, self._unclaimed_dir)
+
+    def reclaim(self, digest: bytes) -> Deferred[bool]:
+        return self._run(partial(self._reclaim, digest))
+
+    def _reclaim(self, digest: bytes) -> bool:
+        path = os.path.join(self._unclaimed_dir, digest.hex())
+        with (directory := self._directories.directory_of(digest)).lock:
+            if self.has(digest):
+                return True
+            if (size := file_size(path)) is None:
+                return False
+            with _translating_write_errors():
+                directory.add(digest, path, size)
+        self._files.sync_names([digest])
+        return True
+
+    def has_any(self, digests: Sequence[bytes]) -> Deferred[bool]:
+        def exists_anywhere(digest: bytes) -> bool:
+            paths = self._path(digest), os.path.join(self._unclaimed_dir, digest.hex())
+            return any(exists(path, if_unknown=True) for path in paths)
+
+        return self._run(lambda: any(map(exists_anywhere, digests)))
 
     def _remove(self, digest: bytes, destination: str | None) -> None:
         try:

@@ -11,9 +11,9 @@ from dynamo.log import make_logger
 log = make_logger()
 
 
-def copy_permissions(old_stat: os.stat_result, file: Path) -> None:
-    """Apply the old file's permissions as far as this user may. The folder gets its owner too."""
-    for path in (file.parent, file):
+def copy_permissions(old_stat: os.stat_result, file: Path, *, with_folder: bool = True) -> None:
+    """Apply the old file's permissions as far as this user may, and its owner to the folder."""
+    for path in (file.parent, file) if with_folder else (file,):
         for owner in ((-1, old_stat.st_gid), (old_stat.st_uid, -1)):
             with suppress(OSError):
                 os.chown(path, *owner, follow_symlinks=False)

@@ -18,10 +18,12 @@ from dynamo.api.model import DiskSpace
 from dynamo.common.paths import is_dir
 from dynamo.errors import StorageFault, StorageFull
 from dynamo.kernel.ring.capacity import HEADROOM_MAX
+from dynamo.kernel.storage.disk.chunk_notes import FileChunkNotes
 from dynamo.kernel.storage.disk.chunks import Chunks, FileChunks
 from dynamo.kernel.storage.disk.devices import identify_devices
 from dynamo.kernel.storage.disk.engine import Engine, Transaction
 from dynamo.kernel.storage.disk.files import (
+    MetadataDiskFull,
     disk_space,
     make_private_directory,
     read_file_size_limit,
@@ -130,24 +132,33 @@ class LocalDisk:
         self.health = DiskHealthTracker(reactor.seconds, detector.check_blocked)
         self.run: Executor = self.health.watch("store", self._writer.run)
         self.preloader = Preloader(self._readers.run)
-        self.health.measure_space = self._measure_space
-        self.health.space = self._measure_space()
         self.health.quarantined = find_quarantined_data(self._data_dir)
         self._current_label: Callable[[], tuple[ChunkDirectoryLabel, bytes]] | None = None
         self._restore_count = 0
         neighbor_copies = [path / "store" / COPY_FOLDER for path in neighbor_dirs]
+        run_in_chunk_thread = self.health.guard("chunks", self._chunk_threads.run, CHUNK_THREADS)
         self.chunks = FileChunks(
             os.path.join(data_dir, "chunks"),
-            self.health.guard("chunks", self._chunk_threads.run, CHUNK_THREADS),
+            run_in_chunk_thread,
             reserve_bytes=RESERVE_BYTES,
             warm=WarmChunkReader(reactor.seconds),
             optional_copies=OptionalCopies([self.engine.copy_dir, *neighbor_copies], reactor),
         )
+        self._describe_devices(run_in_chunk_thread)
+
+    def _describe_devices(self, run_in_chunk_thread: Executor) -> None:
+        store_dir, chunks_dir = Path(self._data_dir, "store"), Path(self._data_dir, "chunks")
+        self.engine.has_own_disk = store_dir.stat().st_dev != chunks_dir.stat().st_dev
+        if self.engine.has_own_disk or store_dir.is_symlink():
+            self.chunks.notes = FileChunkNotes(chunks_dir, run_in_chunk_thread)
+        self.health.metadata_dir = str(store_dir.resolve().parent)
+        self.health.measure_space = self._measure_space
+        self.health.space = self._measure_space()
         for name, sync_times in (
             ("store", self.engine.sync_times),
             ("chunks", self.chunks.sync_times),
         ):
-            sync_times.seconds = reactor.seconds
+            sync_times.seconds = self._seconds
             folder = os.path.join(self._data_dir, name)
             self.health.sync_times[folder] = sync_times
             self.health.backing_devices |= identify_devices(folder)
@@ -187,20 +198,20 @@ class LocalDisk:
 
     def _measure_free_pages(self) -> int:
         """Return 0 while the disk has so much space that they make no difference."""
-        is_ample = self.health.space is None or self.health.space.free > 2 * HEADROOM_MAX
+        is_ample = self.health.space is None or self.health.space.store_free > 2 * HEADROOM_MAX
         if is_ample and not self.health.is_full:
             return 0
         usage = self.engine.measure_usage()
         return usage.file_bytes - usage.used_bytes
 
     def _measure_space(self) -> DiskSpace:
-        """Return the disk usage. If store and chunks are on separate disks, use the fuller."""
-        paths = [os.path.join(self._data_dir, name) for name in ("store", "chunks")]
-        spaces = [disk_space(path) for path in paths if is_dir(path, if_unknown=False)]
-        spaces = spaces or [disk_space(self._data_dir)]
-        fuller_disk = min(spaces, key=lambda space: space.free)
-        chunks_disk = spaces[-1]
-        return replace(fuller_disk, inodes=chunks_disk.inodes, inodes_free=chunks_disk.inodes_free)
+        """Return the usage of the disk with the chunks, and of the store's if that is another."""
+        store_dir, chunks_dir = (os.path.join(self._data_dir, name) for name in ("store", "chunks"))
+        space = disk_space(chunks_dir if is_dir(chunks_dir, if_unknown=False) else self._data_dir)
+        if not (self.engine.has_own_disk and is_dir(store_dir, if_unknown=False)):
+            return space
+        store_space = disk_space(store_dir)
+        return replace(space, metadata_size=store_space.size, metadata_free=store_space.free)
 
     def _write_label(self) -> None:
         if self._current_label is not None:
@@ -220,11 +231,14 @@ class LocalDisk:
         self.health.was_full = self.health.is_full
         self.health.space = space = self._measure_space()
         if self.chunks.next_count() is not None:
-            self.health.own_bytes = self.engine.bytes_used() + self.chunks.bytes_used()
+            store_bytes = 0 if self.engine.has_own_disk else self.engine.bytes_used()
+            self.health.own_bytes = store_bytes + self.chunks.bytes_used()
         self.chunks.maintain()
         self._check_file_size_limit()
         # Under a quota, only a trial write shows whether a chunk fits.
         self.chunks.check(PROBE_BYTES if self.health.is_full else 1)
+        if space.metadata_size and space.metadata_free < RESERVE_BYTES + PROBE_BYTES:
+            raise MetadataDiskFull
         if space.free < RESERVE_BYTES + PROBE_BYTES:
             raise StorageFull
         return space, self.chunks.folders.restore_count

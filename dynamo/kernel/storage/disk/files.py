@@ -20,7 +20,7 @@ from pathlib import Path
 
 from dynamo.api.model import DiskSpace
 from dynamo.common.paths import is_dir, is_file, lexists
-from dynamo.errors import StorageFault
+from dynamo.errors import StorageFault, StorageFull
 from dynamo.kernel.storage.disk.devices import identify_file_system
 from dynamo.runtime.process_limits import HUGE_PAGE_BYTES
 
@@ -56,6 +56,13 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 class WriteFault(StorageFault):
     """A write has failed, as on a read-only disk. Reads may still work."""
+
+
+class MetadataDiskFull(StorageFull):
+    """The store's disk is full, and the chunks are on another one."""
+
+    def __init__(self) -> None:
+        super().__init__("This node's metadata disk is full.")
 
 
 def is_disk_full(code: int | None) -> bool:

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 
 from dynamo.api.model import DiskSpace
 from dynamo.errors import Corrupt, MissingChunks, NotReady, Overloaded, StorageFault, StorageFull
-from dynamo.kernel.storage.disk.files import WriteFault
+from dynamo.kernel.storage.disk.files import MetadataDiskFull, WriteFault
 from dynamo.kernel.storage.disk.quarantined_data import QuarantinedData
 from dynamo.kernel.storage.disk.sync_latency import SyncLatencyTracker
 from dynamo.runtime.worker_threads import Executor
@@ -66,9 +66,12 @@ class DiskHealthTracker:
         self._progress_at: dict[str, float] = {}
         """When each component last completed a call or became busy."""
         self._full_at: float | None = None
+        self._is_metadata_full = False
         self.space: DiskSpace | None = None
+        self.metadata_dir = ""
+        """The directory that contains the store."""
         self.own_bytes: int | None = None
-        """The size of the store and the chunks when `space` was measured, or None if unknown."""
+        """The size of this member's files when `space` was measured, or None if unknown."""
         self.was_full = False
         """True if the disk was already full when `space` was measured."""
         self.measure_space: Callable[[], DiskSpace | None] = lambda: self.space
@@ -133,6 +136,7 @@ class DiskHealthTracker:
         """Record a component's storage error."""
         self.faults[component] += 1
         if isinstance(fault, StorageFull):
+            self._is_metadata_full = isinstance(fault, MetadataDiskFull) or self.is_metadata_full
             self._full_at = self._seconds()
         else:
             self._last_faults[component] = _RecordedFault(
@@ -193,6 +197,11 @@ class DiskHealthTracker:
     def is_full(self) -> bool:
         """True if a write recently failed for lack of space, and no check has passed since."""
         return self._full_at is not None and self._seconds() - self._full_at <= FAULT_REPORTED_S
+
+    @property
+    def is_metadata_full(self) -> bool:
+        """True if `is_full` holds for a disk that has only the store."""
+        return self.is_full and self._is_metadata_full
 
     @property
     def rejects_writes(self) -> bool:

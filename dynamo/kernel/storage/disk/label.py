@@ -4,8 +4,8 @@
 proves a chunk unused if this store was the last to use the chunks. Each startup therefore writes a
 random id to both, and the label tracks the store's commits.
 
-The label is the name of an empty directory in `chunks/label`, so every regular file in `chunks/` is
-a chunk, and the label can change on a full disk. Losing it only triggers an audit.
+The label is the name of an empty directory in `chunks/label`, so it can change on a full disk.
+Losing it only triggers an audit.
 """
 
 import os

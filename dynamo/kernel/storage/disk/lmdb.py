@@ -33,6 +33,7 @@ from dynamo.kernel.storage.disk.changed_rows import ChangedKeys, RowBeforeImages
 from dynamo.kernel.storage.disk.engine import Job, LeafPageRun, StoreUsage, TouchedPages, View
 from dynamo.kernel.storage.disk.files import (
     DirectoryLock,
+    MetadataDiskFull,
     WriteFault,
     bytes_free,
     is_disk_full,
@@ -85,6 +86,9 @@ class LmdbEngine:
     `reserve_bytes` free for deletes, and `preallocated_bytes` are preallocated in case another
     program fills the disk. `on_damage(reason)` is called from any thread if the file is corrupt.
     """
+
+    has_own_disk = False
+    """True if the chunks are on another file system."""
 
     def __init__(
         self,
@@ -475,7 +479,7 @@ class LmdbEngine:
 
     def _full_error(self) -> StorageFull:
         if not self._is_map_full():
-            return StorageFull()
+            return MetadataDiskFull() if self.has_own_disk else StorageFull()
         return AddressSpaceExhausted(
             f"The store has reached {self._map_bytes >> 20} MiB, the most that fits into the "
             "address space of this process."

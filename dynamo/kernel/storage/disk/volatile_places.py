@@ -10,6 +10,7 @@ from typing import NamedTuple
 from dynamo.runtime.systemd_sandbox import MOUNTS
 
 TEMPORARY_FOLDERS = ("/tmp", "/var/tmp")
+SYSTEM_MEMORY_FOLDERS = ("/dev/shm", "/run")
 MEMORY_TYPES = ("tmpfs", "ramfs", "devtmpfs", "rootfs")
 MEMORY_DEVICES = ("/dev/ram", "/dev/zram")
 LAYER_TYPES = ("overlay", "aufs", "fuse.fuse-overlayfs")
@@ -30,15 +31,27 @@ class Mount(NamedTuple):
 
 def find_added_risk(spare_dir: str, store_dir: str) -> str:
     """Return how `spare_dir` is less durable than `store_dir`, worded to follow "is", or ""."""
+    return next(iter(_list_added_risks(spare_dir, [store_dir], TEMPORARY_FOLDERS)), "")
+
+
+def find_added_system_risk(folder: str, other_folders: Iterable[str]) -> str:
+    """Like `find_added_risk`, but accept a RAM disk that the operator has made, as for a test."""
+    risks = _list_added_risks(folder, other_folders, TEMPORARY_FOLDERS + SYSTEM_MEMORY_FOLDERS)
+    return next((risk for risk in risks if risk != IN_MEMORY), "")
+
+
+def _list_added_risks(
+    folder: str, other_folders: Iterable[str], temporary_folders: Iterable[str]
+) -> list[str]:
     mounts: list[Mount] = []
     with suppress(FileNotFoundError):  # Only Linux has this file.
         mounts = parse_mounts(os.fsdecode(MOUNTS.read_bytes()))
-    folders = [PurePath(os.path.realpath(folder)) for folder in TEMPORARY_FOLDERS]
-    spare_risks, store_risks = (
-        list_risks(PurePath(os.path.realpath(path)), mounts, folders)
-        for path in (spare_dir, store_dir)
+    emptied = [PurePath(os.path.realpath(path)) for path in temporary_folders]
+    own_risks, *other_risks = (
+        list_risks(PurePath(os.path.realpath(path)), mounts, emptied)
+        for path in (folder, *other_folders)
     )
-    return next((risk for risk in spare_risks if risk not in store_risks), "")
+    return [risk for risk in own_risks if not any(risk in risks for risks in other_risks)]
 
 
 def parse_mounts(text: str) -> list[Mount]:

@@ -105,6 +105,12 @@ class RecordStore(RecordReader):
     hooks: list[CommitHook] = attrs.field(factory=list, init=False)
     """Commit hooks, which features register before the node starts."""
 
+    keeps_chunks: Callable[[], bool] = attrs.field(default=lambda: False, init=False)
+    """Returns True while another state of the store may need the chunks that this one frees."""
+
+    kept_folders: set[int] = attrs.field(factory=set, init=False)
+    """The first bytes of the chunks that were kept for that reason, which the sweep frees."""
+
     watermarks: CommitWatermarkStore = attrs.field(factory=CommitWatermarkStore)
     """The highest commit number seen of each other member."""
 
@@ -350,6 +356,9 @@ class RecordStore(RecordReader):
     async def _discard_chunks(
         self, digests: Sequence[bytes], stale_references: Mapping[bytes, int]
     ) -> None:
+        if self.keeps_chunks():
+            self.kept_folders.update(d[0] for d in digests if d not in stale_references)
+            digests = [digest for digest in digests if digest in stale_references]
         for start in range(0, len(digests), unused_chunks.DELETE_BATCH_CHUNKS):
             batch = digests[start : start + unused_chunks.DELETE_BATCH_CHUNKS]
             if self.committer.is_closing:

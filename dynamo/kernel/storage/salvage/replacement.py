@@ -124,6 +124,28 @@ def replace_store(folder: Path, inputs: RebuildInputs) -> tuple[str, bool]:
     return report, is_loss
 
 
+def create_store(folder: Path, inputs: RebuildInputs) -> None:
+    """Create the store of a member that recovers all its records from the others."""
+    work_dir = folder / WORK_FOLDER
+    shutil.rmtree(work_dir, ignore_errors=True)
+    _rebuild_store(folder / DATA_FILE, work_dir, inputs)
+    (work_dir / DATA_FILE).rename(folder / DATA_FILE)
+    sync_directory(folder)
+    shutil.rmtree(work_dir, ignore_errors=True)
+
+
+def write_rollback(txn: Transaction, actor_epoch: int) -> None:
+    """Make a store recover that has forgotten its last dots, votes and records."""
+    actor_epochs.start_actor_epoch(txn, actor_epoch)
+    _write_recovery(txn, is_emptied=False)
+
+
+def _write_recovery(txn: Transaction, *, is_emptied: bool) -> None:
+    if (layout := read_fact(txn, layout_store.LAYOUT_ROW)) is not None:
+        node_state.write_refill(txn, is_emptied=is_emptied)
+        layout_store.record_lost_votes(txn, LAYOUT.decode(layout).version + 1)
+
+
 def _rebuild_store(data_file: Path, work_dir: Path, inputs: RebuildInputs) -> RebuildOutcome:
     with ExitStack() as stack:
         file = (
@@ -169,10 +191,8 @@ def _write_node_state(rebuilder: StoreRebuilder, inputs: RebuildInputs, txn: Tra
     if not is_meta_intact:  # It may have served after any purge, so a replay only sets files aside.
         write_fact(txn, SERVED_ROW, b"\xff" * 8)
     actor_epochs.start_actor_epoch(txn, inputs.actor_epoch)
-    layout = read_fact(txn, layout_store.LAYOUT_ROW)
-    if layout is not None and not inputs.is_alone:
-        node_state.write_refill(txn, is_emptied=rebuilder.outcome.has_unknown_losses)
-        layout_store.record_lost_votes(txn, LAYOUT.decode(layout).version + 1)
+    if not inputs.is_alone:
+        _write_recovery(txn, is_emptied=rebuilder.outcome.has_unknown_losses)
 
 
 def _archive_compaction(folder: Path, archive_dir: Path, has_file: bool) -> None:

@@ -6,24 +6,19 @@ from collections.abc import Iterator
 
 from dynamo.api.problems import Remedy, Severity
 from dynamo.ops.capacity.rules import DAY_S, WEEK_S
+from dynamo.ops.problems.rules.metadata_rules import metadata_problems
 from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot, Problem
 from dynamo.ops.problems.rules.space_advice import (
     advise_on_others,
     advise_on_space,
     describe_space_holders,
+    is_low,
 )
 from dynamo.text.phrases import format_count, format_size
 
 MONTH_S = 30 * DAY_S
 TRUSTED_HISTORY_S = 3 * DAY_S
 """The usage history required to warn a month, instead of a week, before a disk is full."""
-
-LOW_SHARE = 0.2
-"""Warn below this fraction of free space, unless the free space exceeds the node's own data."""
-
-LOW_BYTES = 2 * 10**9
-"""Below this many free bytes, the `LOW_SHARE` warning applies even if the node stores little
-data."""
 
 _LMDB_CALL = re.compile(r"\b(mdb_\w+): ")
 
@@ -40,6 +35,7 @@ _OPEN_FILES_REMEDY = Remedy(
 def disk_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     yield from _disk_failure_problems(snapshot)
     yield from _space_problems(snapshot)
+    yield from metadata_problems(snapshot)
     yield from _damage_problems(snapshot)
     yield from _quarantine_problems(snapshot)
 
@@ -71,6 +67,13 @@ def _disk_failure_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
             "node at a time."
         )
         remedies = (log_remedy, remount_remedy, *remedies[1:])
+    if disk.metadata is not None:
+        remedies += (
+            Remedy(
+                f"Its database is on another disk, at {disk.metadata.path}. If that has failed, "
+                'keep the others, and follow "Replacing the SSD" in the guide to disks.'
+            ),
+        )
     if errno.EACCES in disk.error_numbers:
         remedies = (_OWNER_REMEDY,)
     elif disk.error_numbers & {errno.EMFILE, errno.ENFILE}:
@@ -130,6 +133,9 @@ def _space_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     elif not disk.stores_files:
         if disk.full or disk.is_reserve_low:
             yield _spare_directory_problem(disk, node)
+    elif disk.full and disk.metadata and disk.metadata.is_full:
+        message = f"{_describe_disk(disk, node)} is full too.{inode_note}"
+        yield Problem("disk_fills", "warn", node, message, usage.strip(), remedies)
     elif disk.full:
         impact = f"{node} cannot store new files{' on it' if disk.is_listed else ''}."
         if not is_failing:
@@ -172,8 +178,7 @@ def _low_space_warning(disk: DiskState, node: str) -> str:
         hours = max(round(disk.full_in_s / 3600), 1)
         time_left = f"{hours / 24:.0f} days" if hours >= 48 else format_count(hours, "hour")
         return f"{_describe_disk(disk, node)} will be full in {time_left} at the current rate."
-    # A small store on a large disk that other programs have filled is in no danger.
-    if disk.free < min(LOW_SHARE * disk.size, max(disk.stored, LOW_BYTES)):
+    if is_low(disk):
         if disk.lacks_inodes:
             return f"{_describe_disk(disk, node)} is running out of inodes."
         return f"{_describe_disk(disk, node)} has only {format_size(disk.free)} left for new files."

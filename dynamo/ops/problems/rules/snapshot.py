@@ -20,6 +20,7 @@ WORSE_FORMS: Mapping[str, frozenset[str]] = {
     "partitions_unreadable": frozenset(("quorum_lost",)),
     "quorum_lost": frozenset(("address_lost",)),
     "disk_fills": frozenset(("disk_full",)),
+    "metadata_fills": frozenset(("disk_full",)),
     "process_away": frozenset(("node_away",)),
     "disk_away": frozenset(("node_away",)),
 }
@@ -179,8 +180,22 @@ class SpaceUsage:
 
 
 @attrs.frozen(kw_only=True)
+class MetadataDiskState:
+    """The disk that holds the database. The fields are those of `DiskState`."""
+
+    path: str
+    size: int
+    free: int
+    stored: int
+    is_full: bool
+
+
+@attrs.frozen(kw_only=True)
 class DiskState:
-    """The disk that holds the data directory."""
+    """The disk that holds the chunks."""
+
+    metadata: MetadataDiskState | None = None
+    """Set if the database is on another disk."""
 
     path: str = ""
     """Path of the data directory."""

@@ -4,9 +4,22 @@ import shlex
 from collections.abc import Iterator
 
 from dynamo.api.problems import Remedy
-from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot, HolderKind, SpaceHolder
+from dynamo.ops.problems.rules.snapshot import (
+    DiskState,
+    HealthSnapshot,
+    HolderKind,
+    MetadataDiskState,
+    SpaceHolder,
+)
 from dynamo.text.commands import format_bucket_command
 from dynamo.text.phrases import format_count, format_names, format_size
+
+LOW_SHARE = 0.2
+"""Warn below this fraction of free space, unless the free space exceeds the node's own data."""
+
+LOW_BYTES = 2 * 10**9
+"""Below this many free bytes, the `LOW_SHARE` warning applies even if the node stores little
+data."""
 
 HOLDERS_MAX = 5
 MINOR_SHARE = 0.1
@@ -53,6 +66,11 @@ _BUCKET_REMEDIES: dict[HolderKind, tuple[str, str]] = {
     ),
 }
 """The text of each remedy, and the words of its command before the bucket's name."""
+
+
+def is_low(disk: DiskState | MetadataDiskState) -> bool:
+    """A small store on a large disk that other programs have filled is in no danger."""
+    return disk.free < min(LOW_SHARE * disk.size, max(disk.stored, LOW_BYTES))
 
 
 def describe_space_holders(snapshot: HealthSnapshot) -> str:
