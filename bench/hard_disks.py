@@ -93,7 +93,7 @@ def main() -> None:
     parser.add_argument("--stores", nargs="+", choices=LABELS, default=default_stores)
     parser.add_argument("--small", type=int, default=10_000, help="files of 4 KiB")
     parser.add_argument("--large", type=int, default=1200, help="files of 1 MiB")
-    parser.add_argument("--memory", type=int, default=1024, help="MiB for all servers of a store")
+    parser.add_argument("--memory", type=int, default=1536, help="MiB for all servers of a store")
     parser.add_argument("--operations", type=int, default=150, help="each disk's limit a second")
     parser.add_argument("--seconds", type=int, default=6, help="how long each load runs")
     add_quick(parser, stores=["ours"], small=200, large=20, seconds=1)

@@ -415,6 +415,21 @@ def test_a_node_uses_its_volumes_and_rebuilds_automatically(tmp_path: Path) -> N
     assert (len(claims), config.repair.rebuild_after) == (3, 3600)
 
 
+@pytest.mark.long
+def test_a_node_keeps_its_databases_on_the_metadata_volume(tmp_path: Path) -> None:
+    values = {"storage.metadata.size": "20Gi", "storage.metadata.className": "ssd"}
+    nodes = render(values)["StatefulSet/store"]["spec"]
+    config = config_of(environment_of(nodes["template"]), tmp_path)
+    mounts = nodes["template"]["spec"]["containers"][0]["volumeMounts"]
+    (name,) = [m["name"] for m in mounts if Path(m["mountPath"]) == config.node.metadata_dir]
+    (claim,) = [c["spec"] for c in nodes["volumeClaimTemplates"] if c["metadata"]["name"] == name]
+    assert (claim["storageClassName"], claim["resources"]["requests"]) == (
+        "ssd",
+        {"storage": "20Gi"},
+    )
+    assert not config.node.disks
+
+
 @pytest.mark.parametrize("requires_tls", [True, False])
 @pytest.mark.long
 def test_each_api_has_an_ingress_whose_names_the_nodes_accept(

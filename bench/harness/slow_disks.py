@@ -5,6 +5,7 @@ and random ones. Reads and writes each have it.
 """
 
 import os
+import re
 import subprocess
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -70,7 +71,8 @@ def mounted_disks(folder: Path, count: int) -> Iterator[SlowDisks]:
                 (ROOT / "cgroup.subtree_control").write_text("+memory +io")
                 group = ROOT / name
             else:
-                group = ROOT / "memory" / name
+                own_group = re.findall(r":memory:/(.*)", Path("/proc/self/cgroup").read_text())[0]
+                group = ROOT / "memory" / own_group / name
             group.mkdir()
         except OSError as error:
             raise SystemExit(f"Slow disks need root and cgroups: {error}") from None

@@ -8,18 +8,18 @@ from twisted.internet.defer import Deferred, succeed
 class SimChunkNotes:
     """Implements `ChunkNotes`."""
 
-    _notes: dict[tuple[int, bytes], bytes] = attrs.field(factory=dict)
+    files: dict[tuple[int, bytes], bytes] = attrs.field(factory=dict)
 
     def read(self, group: int, name: bytes) -> Deferred[bytes]:
-        return succeed(self._notes.get((group, name), b""))
+        return succeed(self.files.get((group, name), b""))
 
     def write(self, group: int, name: bytes, data: bytes) -> Deferred[None]:
-        self._notes[group, name] = data
+        self.files[group, name] = data
         return succeed(None)
 
     def remove(self, group: int, name: bytes) -> Deferred[None]:
-        self._notes.pop((group, name), None)
+        self.files.pop((group, name), None)
         return succeed(None)
 
     def list_names(self, group: int) -> Deferred[set[bytes]]:
-        return succeed({name for its_group, name in self._notes if its_group == group})
+        return succeed({name for its_group, name in self.files if its_group == group})

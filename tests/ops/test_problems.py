@@ -10,7 +10,13 @@ from dynamo.api.problems import Remedy
 from dynamo.api.redundancy import Partitions
 from dynamo.kernel.redundancy.rules.availability import ClusterAvailability
 from dynamo.ops.problems.rules.cluster_rules import find_problems
-from dynamo.ops.problems.rules.snapshot import DiskState, HealthSnapshot, PeerSnapshot, Problem
+from dynamo.ops.problems.rules.snapshot import (
+    DiskState,
+    HealthSnapshot,
+    MetadataDiskState,
+    PeerSnapshot,
+    Problem,
+)
 from tests.support.surveys import availability_of
 
 WELL = HealthSnapshot(
@@ -40,9 +46,14 @@ def neighbour(**changes: Any) -> list[Problem]:
     return found(peers=(attrs.evolve(WELL.peers[0], **changes), WELL.peers[1]))
 
 
+def on_ssd(**changes: Any) -> list[Problem]:
+    ssd = MetadataDiskState(path="/ssd", size=10**11, free=10**11, stored=0, is_full=False)
+    return on_disk(metadata=attrs.evolve(ssd, **changes))
+
+
 def test_a_healthy_cluster_has_no_problems() -> None:
     """Small clock differences and a disk that fills slowly do not count as problems."""
-    assert found() == []
+    assert found() == on_ssd() == []
     assert neighbour(clock_ahead_s=0.9) == []
     assert on_disk(full_in_s=8 * 86400.0) == []
 
@@ -65,6 +76,8 @@ CASES: list[tuple[list[Problem], str, str, bool, str]] = [
     (on_disk(silent_s=11.0), "disk_hangs", "bad", True, "The disk of n1 is unresponsive."),
     (on_disk(full=True), "disk_full", "bad", True, "The disk of n1 is full."),
     (on_disk(full_in_s=7200.0), "disk_fills", "warn", False, "full in 2 hours"),
+    (on_ssd(free=10**9), "metadata_fills", "warn", False, "metadata disk of n1, at /ssd, has only"),
+    (on_ssd(is_full=True), "disk_full", "bad", True, "metadata disk of n1, at /ssd, is full."),
     (on_disk(restored=1), "folders_missing", "note", False, "Directories disappeared from /data"),
     (on_disk(damaged=3), "copies_damaged", "warn", False, "3 replicas on the disk of n1"),
     (found(joined=False, not_joined_reason="So."), "not_joined", "warn", True, "So."),

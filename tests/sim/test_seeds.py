@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from sim import run as running
+from sim.faults.ssds import SSD_KINDS
 from sim.report import SeedBatchReport
 from tests.support.random_seeds import limit_seeds, repetition
 
@@ -69,6 +70,16 @@ def test_a_run_with_codes_violates_no_invariant(seed: int) -> None:
     outcome = running.run(running.plan_with_erasure_coding(seed))
     assert [violation.message for violation in outcome.tally.violations] == []
     assert outcome.tally.exercised["I25"]
+
+
+@pytest.mark.long
+def test_runs_that_lose_unmount_and_restore_ssds_violate_no_invariant() -> None:
+    injected = set()
+    for seed in limit_seeds(list(range(1, 21)), in_ci=3):
+        outcome = running.run(running.plan_with_ssds(seed))
+        assert [violation.message for violation in outcome.tally.violations] == []
+        injected |= set(outcome.faults)
+    assert injected >= set(SSD_KINDS)
 
 
 @pytest.mark.long

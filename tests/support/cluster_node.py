@@ -27,6 +27,7 @@ from dynamo.kernel.model.receipts import TransferReceipt
 from dynamo.kernel.model.record import Record
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import Ring
+from dynamo.kernel.storage.disk.chunk_notes import ChunkNotes
 from dynamo.kernel.storage.disk.disk import Disk
 from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.kernel.storage.disk.preloader import Preloader
@@ -53,6 +54,8 @@ class Drive:
 
     tables: Any = None
     chunks: dict[bytes, bytes] = attrs.field(factory=dict)
+    notes: ChunkNotes | None = None
+    """Set if the tables are on a disk of their own."""
     delay: float = 0.002
     """Seconds that each commit takes."""
     hangs: bool = False
@@ -74,6 +77,7 @@ class MemoryDisk:
         self.engine = MemoryEngine(drive.tables)
         drive.tables = self.engine.tables
         self.chunks = MemoryChunks(self.run, stored=drive.chunks)
+        self.chunks.notes = drive.notes
         self.preloader = Preloader(self.run, lambda: 0.0)
         self.health = DiskHealthTracker(reactor.seconds)
 

@@ -6,6 +6,7 @@ from functools import partial
 from twisted.internet.defer import Deferred
 
 from dynamo.errors import MissingChunks, StorageFull
+from dynamo.kernel.storage.disk.chunk_notes import ChunkNotes
 from dynamo.kernel.storage.disk.chunks import IN_QUARANTINE, ChunkSize, digest_of, verify_digest
 from dynamo.runtime.worker_threads import Executor, run_inline
 from sim.world.disk_chunks import count_leading_empty
@@ -18,8 +19,6 @@ class MemoryChunks:
     `bytes_max` at any time to fill the disk or to make room.
     """
 
-    notes = None
-
     def __init__(
         self,
         run: Executor = run_inline,
@@ -31,6 +30,7 @@ class MemoryChunks:
         self.aside: dict[bytes, bytes] = {}
         """The chunks that no record claims."""
         self.quarantine: dict[bytes, bytes] = {}
+        self.notes: ChunkNotes | None = None
         self.needs_audit = False
         self.is_complete: Callable[[], bool] = lambda: False
         self.was_complete = False
@@ -85,6 +85,14 @@ class MemoryChunks:
         for folder in (self.quarantine, self.stored):
             if digest in folder:
                 self.aside[digest] = folder.pop(digest)
+
+    def reclaim(self, digest: bytes) -> Deferred[bool]:
+        if digest in self.aside:
+            self.stored.setdefault(digest, self.aside.pop(digest))
+        return self._run(lambda: self.has(digest))
+
+    def has_any(self, digests: Sequence[bytes]) -> Deferred[bool]:
+        return self._run(lambda: any(d in self.stored or d in self.aside for d in digests))
 
     def count(self, first: int) -> Deferred[None]:
         return self._run(lambda: None)

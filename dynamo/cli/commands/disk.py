@@ -11,7 +11,7 @@ import msgspec
 from dynamo import api
 from dynamo.api.disks import DiskChange, DiskPlan
 from dynamo.cli.disks.salvage_client import run_salvage
-from dynamo.cli.disks.status_table import list_disks, print_disks
+from dynamo.cli.disks.status_table import list_disks, print_disks, print_metadata_disks
 from dynamo.cli.support.command_aliases import AliasGroup
 from dynamo.cli.support.completion import complete_member
 from dynamo.cli.support.option_types import SIZE
@@ -68,6 +68,7 @@ def list_all(session: Session) -> None:
         return
     members = list_nodes(response.value)
     print_disks(list_disks(members), response.value.evicted)
+    print_metadata_disks(members)
     if diskless_nodes := [member.name for member in members if not member.disks]:
         print_text(
             f"No disks are listed for {render_names(diskless_nodes)}. "

@@ -3,7 +3,7 @@
 from collections.abc import Container, Iterable
 
 from dynamo.api.cluster import DiskJson, MemberJson
-from dynamo.cli.support.terminal import print_table
+from dynamo.cli.support.terminal import print_table, print_text
 from dynamo.text.phrases import MISSING, render_number, render_size
 
 COLUMNS = ("NODE", "DISK", "STATE", "SIZE", "FREE", "USED", "REPLICAS")
@@ -21,6 +21,27 @@ def print_disks(disks: Iterable[tuple[str, DiskJson]], evicted: Container[str] =
         print_table(COLUMNS, rows, right="SIZE FREE USED REPLICAS")
 
 
+def print_metadata_disks(members: Iterable[MemberJson]) -> None:
+    """Print the space of the disks that hold only databases."""
+    spaces = [(m.name, m.disk) for m in members if m.disk and m.disk.metadata_size]
+    rows = [
+        (
+            name,
+            render_size(s.metadata_size),
+            render_size(s.metadata_free),
+            _format_used(s.metadata_size, s.metadata_free),
+        )
+        for name, s in spaces
+    ]
+    if rows:
+        print_text("")
+        print_table(("NODE", "METADATA", "FREE", "USED"), rows, right="METADATA FREE USED")
+
+
+def _format_used(size: int, free_bytes: int | None) -> str:
+    return MISSING if free_bytes is None else f"{100 - 100 * free_bytes / max(size, 1):.0f} %"
+
+
 def _format_row(node: str, disk: DiskJson, is_evicted: bool) -> tuple[str, ...]:
     state = _STATE_LABELS.get(disk.state) or str(disk.state)
     state = "evicted" if is_evicted and state in ("joining", "down") else state
@@ -28,9 +49,6 @@ def _format_row(node: str, disk: DiskJson, is_evicted: bool) -> tuple[str, ...]:
     if disk.fault:
         fault = disk.fault.partition(":")[0].partition(",")[0]
         state = f"{fault}, {state}" if disk.state == "leaving" or state == "evicted" else fault
-    used_percent = (
-        MISSING if free_bytes is None else f"{100 - 100 * free_bytes / max(disk.size, 1):.0f} %"
-    )
     name = disk.folder or disk.name
     return (
         node,
@@ -38,6 +56,6 @@ def _format_row(node: str, disk: DiskJson, is_evicted: bool) -> tuple[str, ...]:
         state,
         render_size(disk.size),
         render_size(free_bytes),
-        used_percent,
+        _format_used(disk.size, free_bytes),
         render_number(disk.objects),
     )

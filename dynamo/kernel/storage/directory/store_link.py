@@ -77,6 +77,7 @@ def write_link(link: Path, target: Path) -> None:
 def remove_store(path: Path) -> None:
     """Delete a store's directory, or a node's link together with its target."""
     target = read_link(path)
+    (path / DATA_FILE).unlink(missing_ok=True)  # The other files tell whether it may be deleted.
     with suppress(FileNotFoundError):
         shutil.rmtree(target or path)
     path.unlink(missing_ok=True)

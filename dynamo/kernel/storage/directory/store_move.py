@@ -28,6 +28,7 @@ from dynamo.kernel.storage.directory.store_link import (
     read_path,
     remove_store,
     write_link,
+    write_path,
 )
 from dynamo.kernel.storage.disk.copy_permissions import copy_permissions
 from dynamo.kernel.storage.disk.files import OWNER_FILE, drop_cache, make_private_directory
@@ -65,6 +66,8 @@ def move_store(data_dir: Path, target: Path | None) -> None:
         (arriving / COPY_MARKER).touch(0o600)
         _copy_folder(store, arriving, may_link=_is_own(store, data_dir))
         make_private_directory(str(arriving))
+        if target is not None:
+            write_path(target / DISK_FILE, data_dir)
         sync_directory((target or arriving).parent)
         store.rename(data_dir / LEAVING)
         sync_directory(data_dir)
@@ -94,7 +97,8 @@ def settle_move(data_dir: Path) -> None:
 
 def _is_own(store: Path, data_dir: Path) -> bool:
     """Return False if the link may have been copied from a directory that still needs the store."""
-    return read_link(store) is None or read_path(store / DISK_FILE) == data_dir
+    is_linked = read_link(store) is not None and has_database(store)
+    return not is_linked or read_path(store / DISK_FILE) == data_dir
 
 
 def _list_entries(folder: Path) -> list[Path]:

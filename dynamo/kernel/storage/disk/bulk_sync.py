@@ -19,6 +19,10 @@ FILE_SYSTEMS = (EXT4, XFS, BTRFS, TMPFS)
 PATHS_MIN = 3
 """The smallest group that uses `syncfs`, which may have to wait for unrelated data."""
 
+HARD_DISK_PATHS_MIN = 32
+"""The same for a hard disk. `syncfs` also seeks to each changed inode, bitmap and directory, whereas
+the first `fsync` writes all of them to the journal at once."""
+
 DIRTY_BYTES_MAX = 32 << 20
 DIRTY_BYTES_PER_PATH = 2 << 20
 """Limits on the unwritten page cache, in total and per path. `syncfs` also writes back the data of
@@ -33,6 +37,7 @@ class BulkFileSyncer:
 
     def __init__(self, directory: str) -> None:
         self.has_syncfs = has_reliable_syncfs(directory)
+        self.paths_min = PATHS_MIN
         # `syncfs` reports the write errors that occurred since its descriptor was opened.
         self._fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         self.close = weakref.finalize(self, os.close, self._fd)
@@ -44,7 +49,7 @@ class BulkFileSyncer:
         """
         measure = call if sync_times is None else sync_times.measure
         dirty_bytes_max = min(DIRTY_BYTES_MAX, DIRTY_BYTES_PER_PATH * len(paths))
-        if self.has_syncfs and len(paths) >= PATHS_MIN and dirty_bytes() <= dirty_bytes_max:
+        if self.has_syncfs and len(paths) >= self.paths_min and dirty_bytes() <= dirty_bytes_max:
             measure(partial(syncfs, self._fd))
             return
         for path in paths:

@@ -249,7 +249,7 @@ class FileChunks:
         """Serializes writers of the same chunk, so that an intact file is never replaced."""
         try:
             self.folders = DirectoryRestorer(self._directory, ("tmp", QUARANTINE, *DIRECTORY_NAMES))
-            self._bulk_sync = BulkFileSyncer(self._directory)
+            self.bulk_sync = BulkFileSyncer(self._directory)
         except OSError as error:
             raise StorageFault(
                 f"{error.filename or self._directory} cannot be used ({error.strerror}). "
@@ -259,13 +259,13 @@ class FileChunks:
             for temp_name in os.listdir(self._temp_dir):
                 os.unlink(os.path.join(self._temp_dir, temp_name))
         self._files = _LocalStagingOps(
-            self._directories, self.folders, self._bulk_sync, self.sync_times
+            self._directories, self.folders, self.bulk_sync, self.sync_times
         )
         self._staging = StagingArea(self._files)
         # The previous process may have died between a rename and its sync.
         with suppress(OSError):
             paths = (directory.path for directory in self._directories.by_first_byte)
-            self._bulk_sync.sync([path for path in paths if has_entries(path, if_unknown=False)])
+            self.bulk_sync.sync([path for path in paths if has_entries(path, if_unknown=False)])
 
     def request_audit(self) -> None:
         """Request an audit at startup, and restore the chunks in `unclaimed/` for it."""
@@ -329,7 +329,7 @@ class FileChunks:
         self._directories.save_usage()
         if self.is_complete():
             self._directories.write_complete_marker()
-        self._bulk_sync.close()
+        self.bulk_sync.close()
 
     async def _begin_compressing(self, digest: bytes, data: bytes) -> None:
         """Enable compression if it is allowed, and this chunk is compressible."""
@@ -465,7 +465,7 @@ class FileChunks:
         path = f"{self._temp_dir}/{digest.hex()}.{next(self._temp_numbers)}"
         # If each file needs its own sync, the writers do those in parallel.
         chunk = StagedChunk(
-            digest, path, len(file_content), is_synced=not self._bulk_sync.has_syncfs
+            digest, path, len(file_content), is_synced=not self.bulk_sync.has_syncfs
         )
 
         def write() -> None:

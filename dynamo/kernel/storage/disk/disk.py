@@ -18,6 +18,7 @@ from dynamo.api.model import DiskSpace
 from dynamo.common.paths import is_dir
 from dynamo.errors import StorageFault, StorageFull
 from dynamo.kernel.ring.capacity import HEADROOM_MAX
+from dynamo.kernel.storage.disk.bulk_sync import HARD_DISK_PATHS_MIN
 from dynamo.kernel.storage.disk.chunk_notes import FileChunkNotes
 from dynamo.kernel.storage.disk.chunks import Chunks, FileChunks
 from dynamo.kernel.storage.disk.devices import identify_devices
@@ -149,6 +150,8 @@ class LocalDisk:
     def _describe_devices(self, run_in_chunk_thread: Executor) -> None:
         store_dir, chunks_dir = Path(self._data_dir, "store"), Path(self._data_dir, "chunks")
         self.engine.has_own_disk = store_dir.stat().st_dev != chunks_dir.stat().st_dev
+        if self.engine.has_own_disk:  # The chunks are presumably on the slower disk.
+            self.chunks.bulk_sync.paths_min = HARD_DISK_PATHS_MIN
         if self.engine.has_own_disk or store_dir.is_symlink():
             self.chunks.notes = FileChunkNotes(chunks_dir, run_in_chunk_thread)
         self.health.metadata_dir = str(store_dir.resolve().parent)
