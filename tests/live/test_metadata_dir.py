@@ -119,9 +119,12 @@ async def test_a_node_with_a_new_ssd_keeps_the_chunks_of_all_its_processes(tmp_p
         node.start()
 
         async def has_recovered() -> bool:
-            return node.log_text().count("has finished its recovery") == 2
+            member = (await cluster.members("n2"))["n1"]
+            is_logged = "has finished its recovery" in node.log_text()
+            return is_logged and (member["refill"], member["objects"]) == (None, len(files))
 
         await until(has_recovered, "both processes have recovered", 90)
+        await cluster.ready("n1")
         for key, body in files.items():
             assert (await cluster.ask("n1", "GET", f"/v1/buckets/b/objects/{key}")).body == body
         assert list_chunks(node.data_dir) == chunks

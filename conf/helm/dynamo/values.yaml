@@ -31,8 +31,8 @@ storage:
   className: ""
   # Volumes of each node, each with this size and its own process. Choose this at installation.
   volumes: 1
-  # A further volume for the databases, such as an SSD beside hard disks (docs/guides/disks.md).
-  # An empty size means none. Choose this at installation.
+  # A further volume for the databases, such as an SSD beside hard disks (docs/guides/kubernetes.md).
+  # An empty size means none.
   metadata:
     size: ""
     className: ""

@@ -20,8 +20,8 @@ PATHS_MIN = 3
 """The smallest group that uses `syncfs`, which may have to wait for unrelated data."""
 
 HARD_DISK_PATHS_MIN = 32
-"""The same for a hard disk. `syncfs` also seeks to each changed inode, bitmap and directory, whereas
-the first `fsync` writes all of them to the journal at once."""
+"""The same for a hard disk. `syncfs` also seeks to each changed inode, bitmap and directory,
+whereas the first `fsync` writes all of them to the journal at once."""
 
 DIRTY_BYTES_MAX = 32 << 20
 DIRTY_BYTES_PER_PATH = 2 << 20
