@@ -607,7 +607,9 @@ def test_a_node_has_each_metric_of_the_rules_and_the_dashboard() -> None:
     s3 = S3Cluster(1)
     s3.make_bucket()
     (node,) = s3.cluster.up
-    node.self_check.capacity.store.disk.health.space = DiskSpace(100, 40, bytes_per_day=1)
+    node.self_check.capacity.store.disk.health.space = DiskSpace(
+        100, 40, bytes_per_day=1, metadata_size=10
+    )
     told = s3.ask("GET", "/metrics", port=node.config.listen.api.port).body.decode()
     used = set(re.findall(r"\bdynamo_\w+", RULES.read_text() + DASHBOARD.read_text()))
     assert len(used) > 10

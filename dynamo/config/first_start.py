@@ -18,7 +18,7 @@ from shlex import quote
 import attrs
 import msgspec
 
-from dynamo.common.paths import exists, is_file, lexists
+from dynamo.common.paths import exists, is_file
 from dynamo.config.client_certificates import derive_client_ca_pems
 from dynamo.config.rotated_secrets import RotatedSecrets
 from dynamo.config.schema import Config, ConfigError
@@ -163,7 +163,7 @@ def has_store(data_dir: Path) -> bool:
     """Return True if a data directory has a store. A mount point without a database is none."""
     store = data_dir / "store"
     is_blank = store.is_mount() and not exists(store / "data.mdb")
-    return not is_blank and lexists(store)
+    return not is_blank and (exists(store) or store.is_symlink())
 
 
 def is_data_dir_unused(data_dir: Path) -> bool:

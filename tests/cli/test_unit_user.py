@@ -33,6 +33,18 @@ def print_unit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     return run
 
 
+def test_the_service_waits_for_its_ssd_and_may_write_to_both_during_a_move(tmp_path, print_unit):
+    (tmp_path / "dynamo").mkdir()
+    (tmp_path / "dynamo/store").symlink_to("/old/ssd/n1.1.0123abcd.store")
+    node = f"node: {{data_dir: {tmp_path}/dynamo, metadata_dir: /new/ssd}}\n"
+    (tmp_path / "node.yaml").write_text(node + LISTEN)
+    assert {
+        f"RequiresMountsFor={tmp_path}/dynamo /new/ssd",
+        "ReadWritePaths=-/old/ssd",
+        "ReadWritePaths=-/new/ssd",
+    } <= set(print_unit(None).stdout.splitlines())
+
+
 @pytest.mark.parametrize(
     ("mount_point", "is_link", "user_id", "is_static"),
     [

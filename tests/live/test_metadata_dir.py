@@ -11,7 +11,9 @@ import pytest
 import pytest_twisted
 
 from dynamo.features.disks.folders import probe_folder
+from dynamo.kernel.redundancy.rules.failure_domains import FailureDomains
 from dynamo.kernel.storage.disk.files import bytes_free
+from tests.kernel.storage.test_metadata_dir import Member
 from tests.live.test_hosts import running
 from tests.support.processes import Cluster, until
 
@@ -86,6 +88,15 @@ async def test_a_disk_at_chunks_is_measured_and_weighted(tmp_path: Path, mount) 
         assert probe_folder(str(data_dir)).size == 400 * MIB
         fill(hdd, 100 * MIB)
         assert "The disk of n1 has only 3" in await wait_for_problem(cluster, "disk_fills")
+
+
+def test_nodes_that_share_only_their_ssd_fail_together(tmp_path: Path, mount) -> None:
+    ssd = mount(tmp_path / "ssd", 200 * MIB)
+    devices = {}
+    for name in ("n1", "n2"):
+        with Member(mount(tmp_path / name, 200 * MIB), ssd, name).running() as disk:
+            devices[name] = disk.health.devices
+    assert FailureDomains.from_devices(devices).shared == (("n1", "n2"),)
 
 
 def list_chunks(folder: Path) -> dict[str, int]:

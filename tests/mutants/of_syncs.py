@@ -82,6 +82,6 @@ MUTANTS = (
         "start-trusts-unsynced-names",
         "A process trusts the chunks that its predecessor renamed but did not sync.",
         partial(_on_files, real.test_a_start_syncs_the_names_that_the_previous_process_has_left),
-        Edit(f"{CHUNKS}.__init__", "self._bulk_sync.sync(", "list("),
+        Edit(f"{CHUNKS}.__init__", "self.bulk_sync.sync(", "list("),
     ),
 )

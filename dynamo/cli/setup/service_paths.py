@@ -26,6 +26,7 @@ class ServicePaths(NamedTuple):
     """The data directory, the disks, the metadata directory, and the folder of the audit log."""
 
     read_files: tuple[str, ...] = ()
+    metadata_dir: str = ""
 
 
 class ServiceUser(NamedTuple):
@@ -75,6 +76,7 @@ def find_service_paths(conf: str, default_data_dir: str) -> ServicePaths:
         str(config.node.data_dir),
         tuple(dict.fromkeys(map(str, folders))),
         tuple(dict.fromkeys(str(file) for file in files if file)),
+        str(config.node.metadata_dir or ""),
     )
 
 

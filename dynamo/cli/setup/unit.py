@@ -67,7 +67,7 @@ UNIT = """\
 Description=A node of the dynamo object store
 Wants=network-online.target
 After=network-online.target
-RequiresMountsFor={data_dir}
+RequiresMountsFor={required_folders}
 # Never give up: an address or a secret file may appear long after the boot.
 StartLimitIntervalSec=0
 
@@ -159,7 +159,9 @@ def command(conf: str, processes: str | None) -> None:
         memory_dir=MEMORY_DIR,
         twistd=quote(twistd),
         conf=conf,
-        data_dir=quote_path(paths.data_dir),
+        required_folders=" ".join(
+            map(quote_path, filter(None, (paths.data_dir, paths.metadata_dir)))
+        ),
         command=" ".join(map(quote_for_systemd, (twistd, *list_twistd_arguments(conf)))),
         processes=f"Environment=DYNAMO_NODE_PROCESSES={processes}\n" if processes else "",
         user=STATIC_USER if is_static else DYNAMIC_USER,

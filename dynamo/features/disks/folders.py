@@ -17,7 +17,6 @@ from dynamo.config.member_settings import member_directory
 from dynamo.errors import DynamoError
 from dynamo.features.disks.rules.disk_list import DiskList, DiskProbeResult, Label
 from dynamo.features.multicore.directories import find_used_indexes
-from dynamo.kernel.storage.disk.devices import identify_file_system
 from dynamo.kernel.storage.disk.files import disk_space, drop_cache
 from dynamo.kernel.storage.disk.label import read_label
 from dynamo.kernel.storage.disk.mount_points import find_unmounted
@@ -105,7 +104,7 @@ def is_probe_starved(folder: str) -> bool:
 
 
 def _identify(folder: str) -> str:
-    return identify_file_system(folder) or str(os.stat(folder).st_dev)
+    return disk_space(folder).id or str(os.stat(folder).st_dev)
 
 
 def _read_label(folder: Path) -> Label | None:

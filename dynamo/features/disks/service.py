@@ -101,7 +101,7 @@ class DiskService:
         load = await in_thread(partial(forecast.load, view.ring))
         try:
             stored_list = await in_thread(partial(self.folders.read_disk_list, self.data_dir))
-            metadata_dir = self.metadata_dir and str(self.metadata_dir)
+            metadata_dir = str(self.metadata_dir or "")
             paths = filter(None, (change.add, metadata_dir, "/", str(self.data_dir)))
             probes = {path: await self.probe_folder(path) for path in paths}
             if change.add is not None:

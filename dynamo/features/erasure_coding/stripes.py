@@ -105,8 +105,8 @@ class StripeCoder:
         index = fragment.index
         if len(chunks) <= index < k:
             return StripeChunk()
-        if index < k and self.kept and (data := await self._read_kept(chunks[index], fragment)):
-            return StripeChunk(chunks[index], data)
+        if index < k and self.kept and (kept := await self._read_kept(chunks[index], fragment)):
+            return StripeChunk(chunks[index], kept)
         if index < k and reader.holders_of(chunks[index]):
             data = await reader.read(chunks[index])
             return StripeChunk(chunks[index], data) if data else None

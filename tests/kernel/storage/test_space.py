@@ -2,14 +2,18 @@
 
 from pathlib import Path
 
+import attrs
 import pytest
 from twisted.internet.defer import succeed
 
 from dynamo.errors import StorageFull
+from dynamo.kernel.background.snapshot_hold import HOLD_ENTRY, encode_hold
+from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.storage.disk import chunks as chunk_store
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
 from dynamo.runtime.worker_threads import run_inline
-from tests.support.cluster import TestCluster
+from sim.world.chunk_notes import SimChunkNotes
+from tests.support.cluster import TestCluster, body_of
 from tests.support.disk import BUCKET_ID, Disk, draft, now
 
 
@@ -20,6 +24,21 @@ def test_a_compressed_chunk_is_measured_on_the_disk_and_before_compression(tmp_p
     (file,) = tmp_path.glob("??/*")
     assert file.stat().st_size < 1000
     assert chunks.measure(digest_of(data)) == (file.stat().st_size, len(data))
+
+
+def test_a_disk_with_a_separate_store_frees_no_chunk_until_a_hold_has_ended() -> None:
+    cluster = TestCluster(1, n=1)
+    node = cluster.start("n1", drive=attrs.evolve(cluster.nodes["n1"].drive, notes=SimChunkNotes()))
+    cluster.put("n1", "k", body_of(200_000))
+    chunks = dict(node.drive.chunks)
+    hold = Bucket(HOLD_ENTRY).create(1, 1, encode_hold(cluster.wall_ms() + 600_000))
+    cluster.wait(node.buckets.merge([hold]))
+    cluster.delete("n1", "k")
+    for seconds, expected in ((300, chunks), (400, {})):
+        cluster.pass_time(seconds)
+        while cluster.run(node.kernel.background.sweep.step()):
+            pass
+        assert (len(chunks), node.drive.chunks) == (1, expected)
 
 
 def test_a_conversion_may_use_half_of_the_reserve(

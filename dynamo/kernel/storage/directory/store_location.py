@@ -138,7 +138,7 @@ class StoreLocation:
         parent, data_dir = folder.parent, self.node.data_dir
         if mount_point := find_unmounted(folder):
             reason = f"is below {mount_point}, which /etc/fstab names but is not mounted. Mount it"
-        elif not (is_dir(folder) or parent == data_dir or (parent.name and parent.is_mount())):
+        elif not (is_dir(folder) or parent == data_dir or _is_mounted_disk(parent)):
             reason = "is missing. Mount the SSD, and create that directory for the node's user"
         elif not self.node.process and (
             risk := find_added_system_risk(str(folder), map(str, (data_dir, *self.node.disks)))
@@ -186,6 +186,10 @@ class StoreLocation:
 
     def _choose_name(self, rng: Random) -> str:
         return store_link.name_store(self.node.host, self.node.process, rng.randbytes(4))
+
+
+def _is_mounted_disk(folder: Path) -> bool:
+    return bool(folder.name) and is_dir(folder) and find_mount_point(folder) == folder.resolve()
 
 
 def _make_folder(folder: Path) -> None:
