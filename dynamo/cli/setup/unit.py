@@ -159,6 +159,7 @@ def command(conf: str, processes: str | None) -> None:
         memory_dir=MEMORY_DIR,
         twistd=quote(twistd),
         conf=conf,
+        data_dir=quote_path(paths.data_dir),
         required_folders=" ".join(
             map(quote_path, filter(None, (paths.data_dir, paths.metadata_dir)))
         ),

@@ -12,6 +12,7 @@ from dynamo.kernel.coordinator.requests import STRICT, PutRequest, Upload
 from dynamo.kernel.model.bucket import BucketProperties
 from dynamo.kernel.model.formats.fragments import Fragment
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
+from dynamo.kernel.storage.disk.files import MetadataDiskFull
 from dynamo.kernel.storage.records import fragment_rows
 from tests.support.cluster import Body, TestCluster, body_of
 
@@ -70,6 +71,20 @@ def is_purged_after(cluster, seconds, usable, *, rejects_writes=False) -> bool:
 )
 def test_a_purge_must_relieve_the_shortage(content, usable, is_purged) -> None:
     assert is_purged_after(with_deleted_bucket(content), SHORTAGE_MIN_S + 1, usable) == is_purged
+
+
+@pytest.mark.parametrize("is_ssd_full", [False, True])
+def test_large_files_are_purged_for_a_hard_disk_but_not_for_a_full_ssd(is_ssd_full) -> None:
+    cluster = with_deleted_bucket()
+    expiry = cluster.nodes["n1"].background.bucket_cleanup.expiry
+    hdd_free = RESERVE_BYTES + (5 * THRESHOLD if is_ssd_full else 0)
+    ssd = {"metadata_size": THRESHOLD, "metadata_free": RESERVE_BYTES}
+    expiry.health.space = DiskSpace(10 * THRESHOLD, hdd_free, **ssd)
+    for pause in (0, SHORTAGE_MIN_S + 1):
+        cluster.pass_time(pause)
+        expiry.health.record_fault("check", MetadataDiskFull() if is_ssd_full else StorageFull())
+        cluster.run(expiry.step())
+    assert bool(cluster.nodes["n1"].buckets.retained) == is_ssd_full
 
 
 @pytest.mark.parametrize(("upload", "is_purged"), [(b"client", False), (b"", True)])

@@ -1,16 +1,19 @@
 """Measured sizes, the reserve, and deletes on a full disk."""
 
+from contextlib import nullcontext
 from pathlib import Path
 
 import attrs
 import pytest
 from twisted.internet.defer import succeed
 
-from dynamo.errors import StorageFull
+from dynamo.api.model import DiskSpace
+from dynamo.errors import MissingChunks, StorageFull
 from dynamo.kernel.background.snapshot_hold import HOLD_ENTRY, encode_hold
 from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.storage.disk import chunks as chunk_store
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
+from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
 from dynamo.runtime.worker_threads import run_inline
 from sim.world.chunk_notes import SimChunkNotes
 from tests.support.cluster import TestCluster, body_of
@@ -39,6 +42,23 @@ def test_a_disk_with_a_separate_store_frees_no_chunk_until_a_hold_has_ended() ->
         while cluster.run(node.kernel.background.sweep.step()):
             pass
         assert (len(chunks), node.drive.chunks) == (1, expected)
+
+
+@pytest.mark.parametrize("size", [100, 200_000])
+@pytest.mark.parametrize("low_disk", ["free", "metadata_free"])
+def test_a_transfer_leaves_headroom_on_each_disk_that_it_needs(size: int, low_disk: str) -> None:
+    cluster = TestCluster(1, n=1)
+    node = cluster.nodes["n1"]
+    cluster.put("n1", "k", body_of(size))
+    record = node.owned("k")
+    ample = dict.fromkeys(("size", "free", "metadata_size", "metadata_free"), 10**11)
+    node.kernel.storage.disk.health.space = DiskSpace(**ample | {low_disk: RESERVE_BYTES})
+    digests = tuple(record.chunk_digests())
+    must_wait = bool(digests) or low_disk == "metadata_free"
+    with pytest.raises(StorageFull) if must_wait else nullcontext():
+        record_id = node.buckets.get("b").bucket_id, b"other"
+        missing = MissingChunks(digests) if digests else None
+        node.kernel.replica.headroom.claim(record_id, record, missing)
 
 
 def test_a_conversion_may_use_half_of_the_reserve(
