@@ -92,11 +92,21 @@ def check_configuration(session: Session, path: str) -> HostReport:
         advice = "Correct the file. The node cannot start with it."
         return HostReport([*findings, CheckResult("bad", escape_control_chars(str(error)), advice)])
     findings += _check_start(config, is_running)
-    findings.append(_check_disk(str(config.node.data_dir)))
+    findings += map(_check_disk, _list_storage_folders(config))
     findings += _check_advertised_addresses(config)
     findings += _check_certificate(config, session.timing.wall())
     findings += _check_seeds(config)
     return HostReport(findings, _find_local_address(config) if is_running else None)
+
+
+def _list_storage_folders(config: Config) -> list[str]:
+    """Return the data directory, and its parts that are on other file systems."""
+    data_dir = config.node.data_dir
+    folders = [data_dir, *filter(None, [config.node.metadata_dir])]
+    with suppress(OSError):
+        if (data_dir / "chunks").stat().st_dev != data_dir.stat().st_dev:
+            folders.append(data_dir / "chunks")
+    return list(map(str, folders))
 
 
 def _describe_unseen_secret(key: str) -> CheckResult:

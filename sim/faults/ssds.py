@@ -86,7 +86,7 @@ class SsdFaultInjector:
         self._processes.restart_downed_nodes(fault_id)
 
     def _restore(self, fault_id: int, member: Host, snapshot: DriveSnapshot) -> None:
-        """Restore a database, and mark it as the start does when it finds a later label."""
+        """Restore a database, and mark it as a start does once the operator has accepted that."""
         if member.drive.snapshot().commit_number > snapshot.commit_number:
             engine = MemoryEngine({name: table.copy() for name, table in snapshot.tables.items()})
             epoch = random_epoch(Random(f"{self._world.seed}:ssd:{fault_id}:{member.name}"))

@@ -13,6 +13,8 @@ import pytest_twisted
 from dynamo.features.disks.folders import probe_folder
 from dynamo.kernel.redundancy.rules.failure_domains import FailureDomains
 from dynamo.kernel.storage.disk.files import bytes_free
+from dynamo.kernel.storage.disk.label import read_label
+from dynamo.kernel.storage.salvage.inspection import inspect_data_file
 from tests.kernel.storage.test_metadata_dir import Member
 from tests.live.test_hosts import running
 from tests.support.processes import Cluster, until
@@ -97,6 +99,34 @@ def test_nodes_that_share_only_their_ssd_fail_together(tmp_path: Path, mount) ->
         with Member(mount(tmp_path / name, 200 * MIB), ssd, name).running() as disk:
             devices[name] = disk.health.devices
     assert FailureDomains.from_devices(devices).shared == (("n1", "n2"),)
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_start_notes_parity_and_a_crash_hides_no_older_ssd(tmp_path: Path) -> None:
+    (ssd := tmp_path / "ssd").mkdir()
+    async with running(Cluster(tmp_path, ["n1"], {"node": {"metadata_dir": str(ssd)}})) as cluster:
+        node = cluster["n1"]
+
+        async def has_noted() -> bool:
+            tasks = (await cluster.ask("n1", "GET", "/v1/tasks")).json()["tasks"]
+            return any(task["name"] == "parity_notes" and task["done"] >= 256 for task in tasks)
+
+        await until(has_noted, "the first pass has ended", 60)
+        node.send(signal.SIGSTOP)
+        snapshot = shutil.copytree(ssd, tmp_path / "snapshot")
+        node.send(signal.SIGCONT)
+        await store(cluster, {"new": os.urandom(MIB)})
+        old_commit = inspect_data_file(str(next(snapshot.glob("*/data.mdb")))).commit
+
+        async def is_labelled() -> bool:
+            return bool(label := read_label(node.data_dir)) and label.commit > old_commit
+
+        await until(is_labelled, "the label follows the commit", 30)
+        node.send(signal.SIGKILL)
+        await node.ended()
+        shutil.copytree(snapshot, ssd, dirs_exist_ok=True)
+        node.start()
+        assert (await node.ended(), "is older than" in node.log_text()) == (1, True)
 
 
 def list_chunks(folder: Path) -> dict[str, int]:

@@ -33,6 +33,7 @@ class KeptChunks(Task):
 
     name = "parity_notes"
     idle_s = BETWEEN_PASSES_S
+    needs_membership = False
 
     _records: RecordStore
     _notes: ChunkNotes

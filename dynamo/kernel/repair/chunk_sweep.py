@@ -227,7 +227,7 @@ class OrphanChunkSweeper(Task):
                 n=count,
             )
         elif count:
-            log.info("Removed {n} chunks that unfinished writes had left on the disk", n=count)
+            log.info("Removed {n} chunks of unfinished writes or deleted files", n=count)
         self._logged_count = self.removed
         self._are_counts_exact = None
         self._needs_recount = False

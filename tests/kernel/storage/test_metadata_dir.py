@@ -3,6 +3,7 @@
 import errno
 import os
 import shutil
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from itertools import count
@@ -22,6 +23,7 @@ from dynamo.features.multicore import directories
 from dynamo.kernel.ring.layout.layout import Layout
 from dynamo.kernel.ring.ring import RingMember
 from dynamo.kernel.storage.directory import store_location, store_move
+from dynamo.kernel.storage.directory.identity import detect_copied_directory
 from dynamo.kernel.storage.directory.opening import check_directory, open_directory
 from dynamo.kernel.storage.disk import mount_points
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
@@ -143,10 +145,11 @@ def crash_at_call(number: int, member: Member) -> bool:
     """Move a store, but change nothing from a call on. Return False if the move has ended."""
     location = store_location.StoreLocation(member.config.node)
     calls = count()
+    thread = threading.current_thread()
 
     def guard(function):
         def call(*arguments, **options):
-            if next(calls) >= number:
+            if threading.current_thread() is thread and next(calls) >= number:
                 raise Crash
             return function(*arguments, **options)
 
@@ -160,11 +163,21 @@ def crash_at_call(number: int, member: Member) -> bool:
     return True
 
 
-@pytest.mark.usefixtures("either_file_system")
-@pytest.mark.parametrize(("old", "new"), [(None, "ssd"), ("ssd", None), ("ssd", "larger")])
+@pytest.mark.parametrize(
+    ("old", "new", "either_file_system"),
+    [
+        (None, "ssd", "copy"),
+        (None, "ssd", "link"),
+        ("ssd", None, "copy"),
+        ("ssd", "larger", "copy"),
+    ],
+    indirect=["either_file_system"],
+)
 @pytest.mark.parametrize("goes_on", [True, False])
 @pytest.mark.long
-def test_a_crash_at_any_step_of_a_move_loses_nothing(member, tmp_path, old, new, goes_on) -> None:
+def test_a_crash_at_any_step_of_a_move_loses_nothing(
+    member, tmp_path, old, new, either_file_system, goes_on
+) -> None:
     make_folder(tmp_path / "larger")
     before, after = (member.on(name and tmp_path / name) for name in (old, new))
     for number in count():
@@ -286,21 +299,48 @@ def restore_older_ssd(member: Member) -> None:
     snapshot.rename(member.ssd)
 
 
-def test_an_older_ssd_is_refused_if_no_other_node_has_the_files(member: Member) -> None:
+@pytest.mark.parametrize("has_peers", [False, True])
+def test_an_older_ssd_is_refused_until_that_is_accepted(member: Member, has_peers: bool) -> None:
+    if has_peers:
+        member.join_cluster()
     restore_older_ssd(member)
     for configured in (member, member.on(None)):
         with pytest.raises(DynamoError, match="is older than"):
             configured.count_files()
-
-
-def test_an_older_ssd_recovers_even_if_no_peer_remembers_the_newer_one(member: Member) -> None:
-    member.join_cluster()
-    restore_older_ssd(member)
+    (member.disk / "accept_loss").touch()
     with member.running() as disk:
-        assert (bool(read_fact(disk.engine.view(), REFILL)), disk.chunks.needs_audit) == (
-            True,
-            True,
-        )
+        assert (is_recovering(disk), disk.chunks.needs_audit) == (has_peers, True)
+
+
+def is_recovering(disk: LocalDisk) -> bool:
+    return bool(read_fact(disk.engine.view(), REFILL))
+
+
+def test_a_replaced_ssd_that_returns_recovers_even_if_no_peer_knows(member, tmp_path) -> None:
+    member.join_cluster()
+    for number in range(5):  # The old store has more commits than the new one.
+        member.put(b"%d" % number)
+    with member.running() as disk:
+        assert not is_recovering(disk)
+    old = member.ssd.rename(tmp_path / "old")
+    member.ssd.mkdir()
+    assert member.count_files() == 0
+    shutil.rmtree(member.ssd)
+    old.rename(member.ssd)
+    with member.running() as disk:
+        assert is_recovering(disk)
+
+
+@pytest.mark.usefixtures("either_file_system")
+@pytest.mark.parametrize("is_clone", [False, True])
+def test_only_a_clone_counts_as_copied_after_a_move(member, tmp_path, is_clone) -> None:
+    with member.running() as disk:
+        assert not detect_copied_directory(disk.engine, member.disk, Random(0))
+    moved = Member(tmp_path / "clone" if is_clone else member.disk, None)
+    if is_clone:
+        shutil.copytree(member.disk, moved.disk, symlinks=True)
+    with moved.running() as disk:
+        assert detect_copied_directory(disk.engine, moved.disk, Random(0)) == is_clone
 
 
 def test_an_unmounted_disk_gets_no_second_database(member: Member, tmp_path: Path) -> None:

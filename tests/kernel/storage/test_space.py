@@ -14,6 +14,8 @@ from dynamo.kernel.model.bucket import Bucket
 from dynamo.kernel.storage.disk import chunks as chunk_store
 from dynamo.kernel.storage.disk.chunks import FileChunks, digest_of
 from dynamo.kernel.storage.disk.disk import RESERVE_BYTES
+from dynamo.kernel.storage.disk.files import MetadataDiskFull
+from dynamo.kernel.storage.disk.health import DiskHealthTracker
 from dynamo.runtime.worker_threads import run_inline
 from sim.world.chunk_notes import SimChunkNotes
 from tests.support.cluster import TestCluster, body_of
@@ -59,6 +61,20 @@ def test_a_transfer_leaves_headroom_on_each_disk_that_it_needs(size: int, low_di
         record_id = node.buckets.get("b").bucket_id, b"other"
         missing = MissingChunks(digests) if digests else None
         node.kernel.replica.headroom.claim(record_id, record, missing)
+
+
+def test_the_disk_that_is_full_is_the_one_that_has_last_failed() -> None:
+    health = DiskHealthTracker(lambda: 0.0)
+    health.space = DiskSpace(100, 0, metadata_size=100)
+    for component, fault, is_metadata_full in (
+        ("chunks", StorageFull(), False),
+        ("store", StorageFull(), True),
+        ("chunks", StorageFull(), True),
+        ("check", StorageFull(), False),
+        ("check", MetadataDiskFull(), True),
+    ):
+        health.record_fault(component, fault)
+        assert health.is_metadata_full == is_metadata_full
 
 
 def test_a_conversion_may_use_half_of_the_reserve(

@@ -94,17 +94,22 @@ def check_owner(config: Settings, owner: str, cluster: str) -> None:
         )
 
 
+def read_inode(store_dir: str | os.PathLike[str]) -> bytes:
+    """Return the inode of a store's database, or b"" if there is no such file."""
+    try:
+        return b"%d" % os.stat(os.path.join(store_dir, "data.mdb")).st_ino
+    except ABSENT_ERRORS:
+        return b""
+
+
 def detect_copied_directory(engine: Engine, data_dir: str | os.PathLike[str], rng: Random) -> bool:
     """Return True, and start a new actor epoch, if the database's inode has changed.
 
     The file may be a copy whose original is still in use; the new epoch keeps their dots distinct.
     If the directory was merely moved, the cost is small.
     """
-    try:
-        file_stat = os.stat(os.path.join(data_dir, "store", "data.mdb"))
-    except ABSENT_ERRORS:
+    if not (inode := read_inode(os.path.join(data_dir, "store"))):
         return False  # The store is in memory.
-    inode = b"%d" % file_stat.st_ino
     stored_inode = read_fact(engine.view(), INODE_KEY)
     if stored_inode == inode:
         return False

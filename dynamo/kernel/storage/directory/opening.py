@@ -24,6 +24,7 @@ from dynamo.kernel.storage.directory.identity import (
     check_owner,
     describe_departure,
     describe_replacement,
+    read_inode,
 )
 from dynamo.kernel.storage.directory.store_link import STORE, has_database, read_link
 from dynamo.kernel.storage.directory.store_location import StoreLocation
@@ -49,7 +50,7 @@ from dynamo.kernel.storage.disk.lmdb_opening import DATA_FILE, LOCK_FILE
 from dynamo.kernel.storage.disk.quarantine import QUARANTINE, UNCLAIMED
 from dynamo.kernel.storage.disk.reserve import SpaceReserve
 from dynamo.kernel.storage.disk.transaction import frees_space, sole_outcome
-from dynamo.kernel.storage.facts import read_fact, write_fact
+from dynamo.kernel.storage.facts import INODE_KEY, read_fact, write_fact
 from dynamo.kernel.storage.row_codec import LAYOUT, MEMBER_LIST
 from dynamo.kernel.storage.salvage.inspection import InspectionResult, inspect_data_file
 from dynamo.kernel.storage.salvage.recheck import recheck_lost_records
@@ -172,6 +173,9 @@ class _DirectoryOpener:
     is_replaced: bool = False
     """True if the disk of a linked store is known to be a new one, and peers have all files."""
 
+    was_moved: bool = False
+    """True if this start has moved the store, which is thus no copy despite its new inode."""
+
     @property
     def location(self) -> StoreLocation:
         return StoreLocation(self.config.node)
@@ -212,7 +216,8 @@ class _DirectoryOpener:
                 log.info("This node has read its whole store, and found no damage.")
             suspect_marker.unlink(missing_ok=True)
             self.location.check_destination()
-            self.location.settle(self.rng)
+            is_original = read_inode(self.store_dir) == self.inspection.read_fact(INODE_KEY)
+            self.was_moved = self.location.settle(self.rng) and is_original
 
     def check_store_exists(self) -> bool:
         """Return whether a store exists. Raise `DynamoError` if one is missing."""
@@ -256,13 +261,16 @@ class _DirectoryOpener:
             label.store if label else self._random_id()
         )
         run_id = self._random_id()
-        # Peers that have restarted since may not notice that a restored SSD lacks writes.
-        must_recover = self._is_linked() and self.is_outdated and not self._is_only_host()
+        # Peers that have restarted may not know that another state of the store has run since.
+        is_superseded = label is not None and not (self.is_same_state or self.inspection.damage)
+        must_recover = self._is_linked() and is_superseded and not self._is_only_host()
 
         @frees_space
         def job(txn: Transaction) -> None:
             write_fact(txn, STORE_ID_KEY, store_id.encode())
             write_fact(txn, RUN_ID_KEY, run_id.encode())
+            if self.was_moved:
+                write_fact(txn, INODE_KEY, read_inode(self.store_dir))
             if must_recover:
                 write_rollback(txn, random_epoch(self.rng))
 
@@ -371,11 +379,11 @@ class _DirectoryOpener:
         if not (inspection.damage or inspection.meta) and self._has_chunks():
             self._check_store_is_new()
         self._check_chunks_are_present(store_id)
-        if self._is_linked() and self.is_outdated and not self.location.is_replicated:
+        if self._is_linked() and self.is_outdated:
             self._refuse_start(
-                f"The database in {self.store_dir} is older than {self.chunks_dir}, and no other "
-                "node may have the newer files. Mount the disk with the current database.",
-                "the current one is lost",
+                f"The database in {self.store_dir} is older than {self.chunks_dir}, so it may lack "
+                "files. Mount the disk with the current database.",
+                "you have restored a snapshot, or the current one is lost",
                 self.list_host_dirs,
             )
 

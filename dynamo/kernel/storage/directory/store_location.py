@@ -11,7 +11,7 @@ from random import Random
 import attrs
 
 from dynamo.common.atomic_file import sync_directory
-from dynamo.common.paths import exists, is_dir, lexists
+from dynamo.common.paths import is_dir, lexists
 from dynamo.errors import DynamoError
 from dynamo.kernel.settings import NodeConfig
 from dynamo.kernel.storage.directory import store_link
@@ -25,6 +25,7 @@ from dynamo.kernel.storage.directory.store_link import (
 )
 from dynamo.kernel.storage.directory.store_move import (
     find_current_store,
+    is_own,
     measure_store,
     move_store,
     settle_move,
@@ -49,10 +50,6 @@ class StoreLocation:
     def link(self) -> Path:
         """The name under which the node opens its store."""
         return self.node.data_dir / STORE
-
-    @property
-    def is_replicated(self) -> bool:
-        return exists(self.node.data_dir / REPLICATED_FILE)
 
     def find(self) -> Path:
         """Return the directory that has the store now, or should have it."""
@@ -164,14 +161,19 @@ class StoreLocation:
             _make_folder(target)
             store_link.write_link(self.link, target)
 
-    def settle(self, rng: Random) -> None:
-        """Bring the locked store to where it belongs, after `check_destination`."""
+    def settle(self, rng: Random) -> bool:
+        """Bring the locked store to where it belongs, after `check_destination`.
+
+        Return True if that has left no original behind.
+        """
         data_dir, folder = self.node.data_dir, self.node.metadata_dir
         source = self.find()
         if find_current_store(data_dir) == self.link and read_link(self.link) not in (None, source):
             store_link.write_link(self.link, source)
         settle_move(data_dir)
+        is_moved = False
         if not self._is_in_place(source := self.find()):
+            is_moved = is_own(self.link, data_dir)
             log.info(
                 "Moving the database from {old} to {new}.", old=source, new=folder or self.link
             )
@@ -183,6 +185,7 @@ class StoreLocation:
                 (data_dir / REPLICATED_FILE).unlink(missing_ok=True)
             else:
                 store_link.write_path(self.link / DISK_FILE, data_dir)
+        return is_moved
 
     def _choose_name(self, rng: Random) -> str:
         return store_link.name_store(self.node.host, self.node.process, rng.randbytes(4))

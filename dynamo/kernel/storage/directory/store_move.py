@@ -64,7 +64,7 @@ def move_store(data_dir: Path, target: Path | None) -> None:
             write_link(arriving, target)
         (target or arriving).mkdir(0o700)
         (arriving / COPY_MARKER).touch(0o600)
-        _copy_folder(store, arriving, may_link=_is_own(store, data_dir))
+        _copy_folder(store, arriving, may_link=is_own(store, data_dir))
         make_private_directory(str(arriving))
         if target is not None:
             write_path(target / DISK_FILE, data_dir)
@@ -89,13 +89,13 @@ def settle_move(data_dir: Path) -> None:
         is_unused = exists(arriving / COPY_MARKER) or not has_database(arriving)
         remove_store(arriving) if is_unused else arriving.unlink()
     if exists(store / COPY_MARKER):
-        remove_store(leaving) if _is_own(leaving, data_dir) else leaving.unlink()
+        remove_store(leaving) if is_own(leaving, data_dir) else leaving.unlink()
         sync_directory(data_dir)
         (store / COPY_MARKER).unlink()
         sync_directory(store)
 
 
-def _is_own(store: Path, data_dir: Path) -> bool:
+def is_own(store: Path, data_dir: Path) -> bool:
     """Return False if the link may have been copied from a directory that still needs the store."""
     is_linked = read_link(store) is not None and has_database(store)
     return not is_linked or read_path(store / DISK_FILE) == data_dir

@@ -4,9 +4,11 @@ Real nodes use `LocalDisk`; the simulator injects its own `Disk`.
 """
 
 import os
+import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Protocol
 
@@ -41,6 +43,7 @@ from dynamo.kernel.storage.disk.warm_chunks import WarmChunkReader
 from dynamo.kernel.wire.chunk_batches import CHUNK_BYTES_MAX
 from dynamo.runtime.blocked_threads import BlockedThreadDetector, IoWaits
 from dynamo.runtime.node_reactor import INodeReactor
+from dynamo.runtime.repeater import Repeater
 from dynamo.runtime.worker_threads import Executor, WorkerThreads
 from dynamo.text.phrases import format_size
 
@@ -52,6 +55,9 @@ RESERVE_BYTES = 64 * 1024 * 1024
 
 PREALLOCATED_BYTES = 16 * 1024 * 1024
 """Space preallocated for deletes, in case another program fills the disk."""
+
+LABEL_INTERVAL_S = 0.05
+"""The shortest time between two labels that follow commits. They are not synced."""
 
 CHUNK_THREADS = 3
 READ_THREADS = 8
@@ -131,7 +137,11 @@ class LocalDisk:
         self._seconds = reactor.seconds
         detector = BlockedThreadDetector(reactor.seconds, self._read_io_waits)
         self.health = DiskHealthTracker(reactor.seconds, detector.check_blocked)
-        self.run: Executor = self.health.watch("store", self._writer.run)
+        self._run_commit = self.health.watch("store", self._writer.run)
+        self.run: Executor = self._run_commit
+        self._label_writer = Repeater(reactor, self._refresh_label)
+        self._label_lock = threading.Lock()
+        self._labelled_at = -inf
         self.preloader = Preloader(self._readers.run)
         self.health.quarantined = find_quarantined_data(self._data_dir)
         self._current_label: Callable[[], tuple[ChunkDirectoryLabel, bytes]] | None = None
@@ -154,6 +164,7 @@ class LocalDisk:
             self.chunks.bulk_sync.paths_min = HARD_DISK_PATHS_MIN
         if self.engine.has_own_disk or store_dir.is_symlink():
             self.chunks.notes = FileChunkNotes(chunks_dir, run_in_chunk_thread)
+            self.run = self._run_and_label
         self.health.metadata_dir = str(store_dir.resolve().parent)
         self.health.measure_space = self._measure_space
         self.health.space = self._measure_space()
@@ -172,6 +183,19 @@ class LocalDisk:
         """Write the label from `current_label()` now, at each disk check, and at shutdown."""
         self._current_label = current_label
         self._write_label()
+
+    def _run_and_label[T](self, call: Callable[[], T], /) -> Deferred[T]:
+        """Let the label follow each commit, so that a crash does not hide an older store."""
+
+        def wake_writer(result: T) -> T:
+            self._label_writer.wake(max(self._labelled_at + LABEL_INTERVAL_S - self._seconds(), 0))
+            return result
+
+        return self._run_commit(call).addCallback(wake_writer)
+
+    async def _refresh_label(self) -> None:
+        self._labelled_at = self._seconds()
+        await self._chunk_threads.run(partial(self._write_label, sync=False))
 
     def check(self) -> Deferred[None]:
         started_at = self._seconds()
@@ -216,11 +240,11 @@ class LocalDisk:
         store_space = disk_space(store_dir)
         return replace(space, metadata_size=store_space.size, metadata_free=store_space.free)
 
-    def _write_label(self) -> None:
+    def _write_label(self, *, sync: bool = True) -> None:
         if self._current_label is not None:
-            with suppress(StorageFault, OSError):
+            with self._label_lock, suppress(StorageFault, OSError):
                 self.chunks.folders.check()
-                write_label(Path(self._data_dir), *self._current_label())
+                write_label(Path(self._data_dir), *self._current_label(), sync=sync)
 
     def check_chunks(self, store_fault: Failure | None = None) -> tuple[DiskSpace, int]:
         if self.chunks.folders.restore_count > self._restore_count:
@@ -238,10 +262,12 @@ class LocalDisk:
             self.health.own_bytes = store_bytes + self.chunks.bytes_used()
         self.chunks.maintain()
         self._check_file_size_limit()
+        if space.metadata_size and space.metadata_free < RESERVE_BYTES + PROBE_BYTES:
+            with suppress(StorageFull):
+                self.chunks.check()
+            raise MetadataDiskFull
         # Under a quota, only a trial write shows whether a chunk fits.
         self.chunks.check(PROBE_BYTES if self.health.is_full else 1)
-        if space.metadata_size and space.metadata_free < RESERVE_BYTES + PROBE_BYTES:
-            raise MetadataDiskFull
         if space.free < RESERVE_BYTES + PROBE_BYTES:
             raise StorageFull
         return space, self.chunks.folders.restore_count
@@ -263,6 +289,7 @@ class LocalDisk:
         return self._readers.stop()
 
     def stop(self) -> Deferred[None]:
+        self._label_writer.stop()
         stopped = gatherResults([self._chunk_threads.stop(), self._writer.stop()])
         stopped.addCallback(lambda _: self.chunks.close())
         return stopped.addCallback(lambda _: self._write_label())

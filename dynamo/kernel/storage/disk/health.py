@@ -136,7 +136,10 @@ class DiskHealthTracker:
         """Record a component's storage error."""
         self.faults[component] += 1
         if isinstance(fault, StorageFull):
-            self._is_metadata_full = isinstance(fault, MetadataDiskFull) or self.is_metadata_full
+            self._is_metadata_full = {
+                "store": bool(self.space and self.space.metadata_size),
+                "check": isinstance(fault, MetadataDiskFull),
+            }.get(component, self.is_metadata_full)
             self._full_at = self._seconds()
         else:
             self._last_faults[component] = _RecordedFault(

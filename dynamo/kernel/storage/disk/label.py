@@ -61,13 +61,15 @@ def read_members(data_dir: Path) -> bytes:
     return b""
 
 
-def write_label(data_dir: Path, label: ChunkDirectoryLabel, members: bytes) -> None:
-    """Rewrite the label and the members file if they changed. Blocks; not thread-safe."""
+def write_label(
+    data_dir: Path, label: ChunkDirectoryLabel, members: bytes, *, sync: bool = True
+) -> None:
+    """Rewrite the label, and with `sync` the members file, if changed. Blocks; not thread-safe."""
     with suppress(OSError):
         _rename_label(
-            data_dir / LABEL_FOLDER, ",".join(quote(str(field), safe="") for field in label)
+            data_dir / LABEL_FOLDER, ",".join(quote(str(field), safe="") for field in label), sync
         )
-    if members and members != read_members(data_dir):
+    if sync and members and members != read_members(data_dir):
         with suppress(OSError):  # The next call tries again.
             replace_file(data_dir / MEMBERS_FILE, members)
 
@@ -77,7 +79,7 @@ def _list_labels(folder: Path) -> list[str]:
     return [name for name in os.listdir(folder) if "," in name and not name.startswith("._")]
 
 
-def _rename_label(folder: Path, name: str) -> None:
+def _rename_label(folder: Path, name: str, sync: bool) -> None:
     folder.mkdir(exist_ok=True)
     old_names = _list_labels(folder)
     if old_names == [name]:
@@ -90,4 +92,5 @@ def _rename_label(folder: Path, name: str) -> None:
         (folder / name).mkdir()
     for old_name in old_names:
         (folder / old_name).rmdir()
-    sync_directory(str(folder))
+    if sync:
+        sync_directory(str(folder))

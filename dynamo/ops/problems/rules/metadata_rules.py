@@ -17,7 +17,7 @@ def metadata_problems(snapshot: HealthSnapshot) -> Iterator[Problem]:
     node = snapshot.name
     subject = f"The metadata disk of {node}, at {disk.path},"
     remedies = _advise(disk)
-    if disk.is_full:
+    if disk.is_full and not snapshot.disk.limit:
         impact = f"{node} cannot store new files of any size, but serves reads and deletes."
         message = f"{subject} is full."
         yield Problem(
