@@ -108,7 +108,7 @@ async def test_a_start_notes_parity_and_a_crash_hides_no_older_ssd(tmp_path: Pat
         node = cluster["n1"]
 
         async def has_noted() -> bool:
-            tasks = (await cluster.ask("n1", "GET", "/v1/tasks")).json()["tasks"]
+            tasks = (await cluster.ask("n1", "GET", "/v1/background")).json()["tasks"]
             return any(task["name"] == "parity_notes" and task["done"] >= 256 for task in tasks)
 
         await until(has_noted, "the first pass has ended", 60)
